@@ -300,6 +300,7 @@ impl Cluster {
         self.update_unclean_failover(now_ms, out);
         self.report_role(now_ms, out);
         self.report_withheld_leases(now_ms, out);
+        self.pass_on_reports(now_ms, out);
         self.do_leader_duties(now_ms, out);
         self.migrate_replica(now_ms, out);
         self.refresh_view(now_ms, out);

@@ -159,6 +159,8 @@ pub enum Body {
     },
     /// Where the sender is, and where it has found members that the registry has at other addresses.
     Addresses(Vec<Whereabouts>),
+    /// During an election a voter passes on the newest header of a member that the metadata leader does not hear.
+    PassedOn(Header),
 }
 
 /// A message between two nodes.
@@ -183,7 +185,7 @@ pub enum MessageKind {
     Fail,
     /// [`Body::HandoverReady`]
     Handover,
-    /// [`Body::LeaseWithheld`]
+    /// [`Body::LeaseWithheld`], [`Body::PassedOn`]
     Lease,
     /// [`Body::Addresses`]
     Addresses,
@@ -218,7 +220,7 @@ impl Body {
             Self::Meet(_) | Self::Welcome { .. } | Self::MeetRefused { .. } => MessageKind::Meet,
             Self::Fail { .. } => MessageKind::Fail,
             Self::HandoverReady { .. } => MessageKind::Handover,
-            Self::LeaseWithheld { .. } => MessageKind::Lease,
+            Self::LeaseWithheld { .. } | Self::PassedOn(_) => MessageKind::Lease,
             Self::Addresses(_) => MessageKind::Addresses,
         }
     }

@@ -31,6 +31,8 @@ pub struct Peer {
     pub pong_ms: Option<u64>,
     /// When a message of any kind last came from it.
     pub heard_ms: Option<u64>,
+    /// When a voter last passed on one of its headers. Only the metadata leader gets these.
+    pub passed_on_ms: Option<u64>,
     /// The latest sign of life, from the member itself or reported by others. It postpones the next ping and proves nothing.
     pub sign_of_life_ms: u64,
     /// Since when this node suspects it (PFAIL).
@@ -66,6 +68,7 @@ impl Peer {
             grant_given_ms: None,
             pong_ms: None,
             heard_ms: None,
+            passed_on_ms: None,
             sign_of_life_ms: 0,
             suspected_ms: None,
             refused_ms: None,
@@ -132,6 +135,16 @@ impl Peer {
     /// Whether anything came from it within the last `within_ms`.
     pub fn heard_within(&self, now_ms: u64, within_ms: u64) -> bool {
         self.heard_ms.is_some_and(|heard| now_ms.saturating_sub(heard) <= within_ms)
+    }
+
+    /// Whether it was heard within the last `within_ms`, and its host has refused no connection since it last answered.
+    pub fn runs(&self, now_ms: u64, within_ms: u64) -> bool {
+        self.heard_within(now_ms, within_ms) && self.refused_ms.is_none()
+    }
+
+    /// Whether a voter has passed on one of its headers within the last `within_ms`.
+    pub fn was_passed_on_within(&self, now_ms: u64, within_ms: u64) -> bool {
+        self.passed_on_ms.is_some_and(|passed_on| now_ms.saturating_sub(passed_on) <= within_ms)
     }
 }
 
@@ -236,6 +249,13 @@ impl NodeTable {
         let Some(peer) = self.get_mut(header.sender) else { return };
         peer.heard_ms = Some(now_ms);
         peer.sign_of_life_ms = peer.sign_of_life_ms.max(now_ms);
+        peer.take_header(header);
+    }
+
+    /// Records a header that a voter has passed on. It is no sign that this node and the header's sender reach each other.
+    pub fn record_passed_on(&mut self, header: &Header, now_ms: u64) {
+        let Some(peer) = self.get_mut(header.sender) else { return };
+        peer.passed_on_ms = Some(now_ms);
         peer.take_header(header);
     }
 

@@ -65,7 +65,8 @@ pub struct MemberState {
     pub node: NodeId,
     /// Its health as the leader sees it.
     pub health: Health,
-    /// It was heard within the node timeout, and its host has refused no connection since it last answered.
+    /// It was heard within the node timeout, and its host has refused no connection since it last answered. A voter may have heard it in the
+    /// leader's place.
     pub heard: bool,
     /// `cluster-replica-no-failover yes`.
     pub no_failover: bool,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::string::ToString;
 use std::vec::Vec;
 
-use holdfast_ids::Epoch;
+use holdfast_ids::{Epoch, Zone};
 
 use crate::testing::{cluster, node_id, node_number, record, shard_id, slots};
 use crate::voters::GROUP_MEMBERS_MAX;
@@ -20,6 +20,19 @@ fn three_and_three(seed: u64) -> World {
     let world = World::with(cluster(3, 1), seed);
     assert!(world.all_ok());
     world
+}
+
+const THREE_MACHINES_TIMEOUT_MS: u64 = 15_000;
+
+/// Two nodes on each of three machines, with a long node timeout. No machine has both copies of a shard.
+fn three_machines(seed: u64) -> World {
+    let mut registry = cluster(3, 1);
+    for (n, zone) in [(1, "a"), (2, "b"), (3, "c"), (4, "b"), (5, "c"), (6, "a")] {
+        registry.nodes.get_mut(&node_id(n)).unwrap().zone = Zone(zone.to_string());
+    }
+    let w = World::with_timeout(registry, seed, |_| THREE_MACHINES_TIMEOUT_MS);
+    assert!(w.all_ok());
+    w
 }
 
 fn slot_of_master_1() -> holdfast_ids::SlotRange {

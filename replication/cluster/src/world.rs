@@ -269,7 +269,7 @@ impl World {
             let group = self.nodes[&id].group;
             let leader = self.groups[&group].leader;
             if self.loses_proposals_of != Some(id)
-                && leader.is_some_and(|l| self.connected(id, l) && self.can_commit(l, group))
+                && leader.is_some_and(|l| self.reaches_leader(id, l) && self.can_commit(l, group))
             {
                 self.commit(group, change);
             }

@@ -159,6 +159,7 @@ enum BodyDef {
         idle_ms: u64,
     },
     Addresses(#[serde(with = "super::pack")] Vec<Whereabouts>),
+    PassedOn(#[serde(with = "super::pack")] Header),
 }
 
 pack_as! {
@@ -267,6 +268,7 @@ mod tests {
             },
             Body::LeaseWithheld { shard: ShardId([1; 20]), epoch: Epoch(2), idle_ms: 3 },
             Body::Addresses(vec![Whereabouts { node: NodeId([5; 20]), ip: "::1".into(), bus_port: 17000 }]),
+            Body::PassedOn(header()),
         ]
     }
 

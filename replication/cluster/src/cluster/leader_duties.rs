@@ -13,7 +13,7 @@ use crate::events::Event;
 use crate::in_sync::WriteAck;
 use crate::interface::{Destination, Outputs};
 use crate::lease::VoterChange;
-use crate::message::{Body, Positions};
+use crate::message::{Body, Header, Positions};
 use crate::node_table::Peer;
 use crate::promotion::{Decision, Election, MemberState, Rules};
 use crate::rebalance::Rebalance;
@@ -25,6 +25,8 @@ use crate::voters::{desired_standbys, desired_voters};
 
 /// How often the spread of the voters and the standbys are checked.
 const VOTERS_EVERY_MS: u64 = 1000;
+/// A header that a voter has passed on counts for this long. The voter repeats it at every tick while it hears the member.
+const PASSED_ON_VALID_MS: u64 = 500;
 
 impl Cluster {
     /// Does what the leader of the metadata group has to do now. On any other node it only clears what a leader keeps in
@@ -90,11 +92,7 @@ impl Cluster {
     pub(super) fn migrate_replica(&mut self, now_ms: u64, out: &mut Outputs) {
         let to = self.settings.migration_barrier.filter(|_| self.leader.is_some()).and_then(|barrier| {
             let timeout_ms = self.node_timeout_ms();
-            let is_healthy = |peer: &Peer| {
-                peer.health() == Health::Fine
-                    && peer.heard_within(now_ms, timeout_ms)
-                    && peer.refused_ms.is_none()
-            };
+            let is_healthy = |peer: &Peer| peer.health() == Health::Fine && peer.runs(now_ms, timeout_ms);
             let is_alive = |node| node == self.me || self.table.get(node).is_some_and(is_healthy);
             let is_up_to_date = |register: &ShardRegister, node| {
                 is_alive(node) && (register.write_ack == WriteAck::Local || register.in_sync.contains(&node))
@@ -185,6 +183,28 @@ impl Cluster {
         }
     }
 
+    /// A voter passes on to the metadata leader what the members of an election have reported, if the leader suspects them. The path between them
+    /// may be cut. Some voter hears both: the leader reaches a majority, and so does a member that can lead.
+    pub(super) fn pass_on_reports(&mut self, now_ms: u64, out: &mut Outputs) {
+        let registry = self.registry.clone();
+        let Some(leader) = self.leader.filter(|leader| *leader != self.me && self.table.i_vote()) else {
+            return;
+        };
+        let timeout_ms = self.node_timeout_ms();
+        for register in registry.shards.values() {
+            let Some(Pending::Election { epoch, .. }) = register.pending else { continue };
+            let is_missed =
+                |peer: &&Peer| peer.reports.contains_key(&leader) && peer.runs(now_ms, timeout_ms);
+            let is_fenced = |header: &Header| header.positions.is_some_and(|at| at.fence >= epoch);
+            for member in register.members() {
+                let header = self.table.get(member).filter(is_missed).and_then(|peer| peer.header.clone());
+                if let Some(header) = header.filter(is_fenced) {
+                    self.send(now_ms, Destination::Node(leader), Body::PassedOn(header), out);
+                }
+            }
+        }
+    }
+
     /// Whether the master of slots has failed and a living replica can take over, or the master has started again with less than it had.
     fn needs_election(&self, shard: ShardId, register: &ShardRegister) -> bool {
         // Its fence is at the present epoch once it leads, or has won an election.
@@ -252,7 +272,7 @@ impl Cluster {
             let positions = self.my_positions(now_ms);
             return MemberState { node, health: Health::Fine, heard: true, no_failover, positions };
         }
-        let peer = self.table.get(node);
+        let (peer, timeout_ms) = (self.table.get(node), self.node_timeout_ms());
         // What a start before the recorded one reported is void: a power cut may have removed the end of its log since.
         let recorded = self.registry.nodes.get(&node).map(|record| record.incarnation);
         let header = peer.and_then(|peer| peer.header.as_ref());
@@ -261,7 +281,7 @@ impl Cluster {
             node,
             health: peer.map(Peer::health).unwrap_or_default(),
             heard: peer.is_some_and(|peer| {
-                peer.heard_within(now_ms, self.node_timeout_ms()) && peer.refused_ms.is_none()
+                peer.runs(now_ms, timeout_ms) || peer.was_passed_on_within(now_ms, PASSED_ON_VALID_MS)
             }),
             no_failover,
             positions: header.and_then(|header| header.positions).map(|at| {

@@ -54,6 +54,7 @@ impl Cluster {
             | Body::Fail { .. }
             | Body::HandoverReady { .. }
             | Body::LeaseWithheld { .. }
+            | Body::PassedOn(_)
             | Body::Addresses(_) => {}
         }
         if !self.is_from_a_member(&header) {
@@ -118,6 +119,11 @@ impl Cluster {
             }
             Body::LeaseWithheld { shard, epoch, idle_ms } => {
                 self.withheld.note(shard, epoch, sender, idle_ms, now_ms);
+            }
+            Body::PassedOn(of_member) => {
+                if self.is_from_a_member(&of_member) {
+                    self.table.record_passed_on(&of_member, now_ms);
+                }
             }
             Body::Meet(_) | Body::Welcome { .. } | Body::MeetRefused { .. } | Body::Addresses(_) => {}
         }

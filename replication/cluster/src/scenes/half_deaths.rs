@@ -56,3 +56,24 @@ fn a_master_that_loses_half_of_all_messages_serves_most_of_the_time_or_is_replac
         assert!(served_ms * 2 > over_ms, "seed {seed}: served for {served_ms} of {over_ms} ms");
     }
 }
+
+/// The leader of the metadata group may be on one side of the cut, and the replica that has to take over on the other.
+#[test]
+fn a_killed_master_is_replaced_although_the_path_between_two_machines_is_cut() {
+    // Masters 1, 2 and 3 have the replicas 4, 5 and 6.
+    let machines = [[1, 6], [2, 4], [3, 5]];
+    for (third, master) in (0..3).flat_map(|third| (1..=3).map(move |master| (third, master))) {
+        let mut w = three_machines(u64::from(master));
+        let votes = |n: &u8| *n != master && w.registry(1).voters.contains(&node_id(*n));
+        if !machines[third].iter().any(votes) {
+            // No voter is left that reaches a majority.
+            continue;
+        }
+        w.partition(&machines[(third + 1) % 3], &machines[(third + 2) % 3], true);
+        w.kill_process(master);
+        let slot = [0, 6000, 12_000][usize::from(master) - 1];
+        let has_taken_over = |w: &World| w.serving(slots(slot, slot)) == [master + 3];
+        let waited = w.run_until(2 * THREE_MACHINES_TIMEOUT_MS, has_taken_over);
+        assert!(waited.is_some(), "master {master}, machine {third} reaches both others: {:?}", w.events);
+    }
+}

@@ -1,19 +1,6 @@
 //! Votes move to living nodes while others are killed or stop.
 
-use holdfast_ids::Zone;
-
 use super::*;
-
-/// Two nodes on each of three machines, with the default node timeout. No machine has both copies of a shard.
-fn three_machines(seed: u64) -> World {
-    let mut registry = cluster(3, 1);
-    for (n, zone) in [(1, "a"), (2, "b"), (3, "c"), (4, "b"), (5, "c"), (6, "a")] {
-        registry.nodes.get_mut(&node_id(n)).unwrap().zone = Zone(zone.to_string());
-    }
-    let w = World::with_timeout(registry, seed, |_| 15_000);
-    assert!(w.all_ok());
-    w
-}
 
 fn all_served(w: &World) -> bool {
     [0, 6000, 12_000].iter().all(|slot| w.serving(slots(*slot, *slot)).len() == 1)

@@ -20,6 +20,14 @@ impl World {
         voters.iter().filter(reached).count() * 2 > voters.len()
     }
 
+    /// Whether a node reaches the leader, by itself or through a voter. Voters pass on proposals and decisions.
+    pub(super) fn reaches_leader(&self, id: NodeId, leader: NodeId) -> bool {
+        let is_between = |voter: &NodeId| {
+            self.is_up(*voter) && self.connected(id, *voter) && self.connected(*voter, leader)
+        };
+        self.connected(id, leader) || self.groups[&self.nodes[&leader].group].voting.iter().any(is_between)
+    }
+
     /// Raft's voters follow the registry's as soon as that is allowed. The leader needs majorities of both.
     fn follow_voters(&mut self, group: ClusterId) {
         let Group { registry, voting, leader, .. } = &self.groups[&group];
@@ -71,7 +79,7 @@ impl World {
         let node = &self.nodes[&id];
         let group = &self.groups[&node.group];
         let Some(leader) = group.leader else { return };
-        if self.is_up(id) && self.connected(id, leader) {
+        if self.is_up(id) && self.reaches_leader(id, leader) {
             let news =
                 (node.applied.version < group.registry.version).then(|| Arc::new(group.registry.clone()));
             let voting = Arc::new(group.voting.clone());
