@@ -99,7 +99,7 @@ const NOTES: &[(&str, &str)] = &[
         "cluster-secret-previous",
         "holdfast's own, for the time of a change of the secret: [operations.md](operations.md#changing-the-secret).",
     ),
-    ("cluster-zone", "holdfast's own. One node of each zone votes on who is master."),
+    ("cluster-zone", "holdfast's own. The nodes that vote on who is master are spread over the zones."),
     (
         "cluster-node-timeout",
         "One value for the cluster: the longest that a node is configured with. A master whose process has ended is replaced after about a second, whatever this is.",
