@@ -27,7 +27,7 @@ jobs:
             ~/.cargo/registry
             ~/.cargo/git
             target/debug
-            target/older/*/holdfast-server
+            target/older/*/holdfast
           key: cargo-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'rust-toolchain.toml') }}
           restore-keys: cargo-
       # The key names the files that list the packages. An installed set of packages is never changed, so there are no restore-keys.

@@ -27,7 +27,7 @@ const HANG_CHECK_MS: u64 = 10;
 /// simulated disk has to close the node's files.
 ///
 /// # Errors
-/// The error with which `holdfast-server` would not start, or would not stop well.
+/// The error with which `holdfast server` would not start, or would not stop well.
 pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) -> Result<(), String> {
     let arguments: Vec<OsString> = arguments.iter().map(OsString::from).collect();
     let options = match Invocation::parse(arguments).map_err(|error| error.to_string())? {

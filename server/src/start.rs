@@ -30,14 +30,14 @@ use crate::{
 /// Connections of other nodes that may wait to be accepted.
 const BUS_BACKLOG: i32 = 511;
 
-/// Entry point of `holdfast-server`; `arguments` are those after the program's name.
+/// Entry point of `holdfast server`; `arguments` are the words after these.
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
     panics::end_process_on_panic();
     match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // On the terminal for the operator who starts the node, and in the log for later.
-            eprintln!("holdfast-server: {error}");
+            eprintln!("holdfast: {error}");
             tracing::error!(%error, "the node does not start");
             ExitCode::FAILURE
         }
@@ -45,12 +45,12 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
 }
 
 const HELP: &str = "\
-Usage: holdfast-server [CONFIG] [--OPTION VALUE …]
+Usage: holdfast server [CONFIG] [--OPTION VALUE …]
 
 CONFIG is a file in redis.conf's syntax, or - for standard input. Every directive of the file can be an option, and an option
 wins over the file:
 
-    holdfast-server /etc/holdfast/holdfast.conf --port 7000 --cluster-enabled yes --dir /var/lib/holdfast/7000
+    holdfast server /etc/holdfast/holdfast.conf --port 7000 --cluster-enabled yes --dir /var/lib/holdfast/7000
 
     -h, --help       this text
     -v, --version    the version";
@@ -62,7 +62,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
             return Ok(());
         }
         Invocation::Version => {
-            println!("holdfast-server {} (speaks Redis {})", env!("CARGO_PKG_VERSION"), crate::REDIS_VERSION);
+            println!("holdfast {} (speaks Redis {})", env!("CARGO_PKG_VERSION"), crate::REDIS_VERSION);
             return Ok(());
         }
         Invocation::Run { source, mut options } => {

@@ -1,5 +1,4 @@
-//! The node and the tool under test. This binary has the entry points of `holdfast` and `holdfast-server`. It is built with
-//! the tests, so that they can start it as a real process.
+//! The program under test: `holdfast`, built with the tests, so that they can start it as a real process.
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

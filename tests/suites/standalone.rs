@@ -389,3 +389,21 @@ fn restore_sets_how_often_and_when_a_key_was_used() {
     assert!(client.call(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]).is_ok());
     assert!(client.call(&["OBJECT", "FREQ", "often"]).is_error_code("ERR"));
 }
+
+#[test]
+fn called_by_a_link_with_the_name_holdfast_server_the_program_is_a_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let link = directory.path().join("holdfast-server");
+    std::os::unix::fs::symlink(BINARY, &link).unwrap();
+    // With a password among its options the program starts itself again, and has to keep its name.
+    let options = ["--requirepass", "a password"];
+    let mut node = Node::of_program(&[link.to_str().unwrap()], &directory.path().join("data"), &options);
+    node.start();
+    let mut client = node.client();
+    assert!(client.call(&["AUTH", "a password"]).is_ok());
+    let printed = Command::new(BINARY).arg("--version").output().unwrap().stdout;
+    assert_eq!(
+        String::from_utf8(printed).unwrap(),
+        format!("holdfast {}\n", info(&mut client, "holdfast_version"))
+    );
+}

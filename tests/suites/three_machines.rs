@@ -3,13 +3,15 @@
 //! acknowledged write may be lost. And what an operator does by the book must not make any write fail.
 //!
 //! Root only. The first run makes a Debian file system (debootstrap, two minutes); later runs take less than two minutes.
-//! `HOLDFAST_TEST_BINARIES=target/release` installs those binaries instead of the ones built with the tests.
+//! `HOLDFAST_TEST_BINARIES=target/dist` installs that program instead of the one built with the tests.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use holdfast_tests::background_writers::Written;
-use holdfast_tests::machines::testbed::{Binaries, NodeLocation, Testbed, copy_binaries, reason_to_skip};
+use holdfast_tests::machines::testbed::{
+    NodeLocation, Testbed, copy_program, program_to_install, reason_to_skip,
+};
 use holdfast_tests::skip::skip_test;
 
 mod acts_of_people;
@@ -41,7 +43,7 @@ impl Clients {
 struct Scenario {
     testbed: Testbed,
     repository: PathBuf,
-    binaries: Binaries,
+    program: std::path::PathBuf,
     written: Vec<(&'static str, Written)>,
 }
 
@@ -55,8 +57,8 @@ fn no_acknowledged_write_is_lost_on_three_machines_under_systemd() {
     let repository =
         Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is in the repository").to_owned();
     let testbed = Testbed::boot(Path::new(env!("CARGO_TARGET_TMPDIR"))).expect("three machines boot");
-    let binaries = Binaries::find(env!("CARGO_BIN_EXE_holdfast-under-test"));
-    let mut scenario = Scenario { testbed, repository, binaries, written: Vec::new() };
+    let program = program_to_install(env!("CARGO_BIN_EXE_holdfast-under-test"));
+    let mut scenario = Scenario { testbed, repository, program, written: Vec::new() };
     println!("three machines booted after {:?}", started.elapsed());
     scenario.install_and_form();
     println!("installed and formed after {:?}", started.elapsed());
@@ -80,7 +82,7 @@ impl Scenario {
     fn install_and_form(&mut self) {
         let testbed = &self.testbed;
         testbed
-            .copy_checkout(&self.repository, &self.binaries)
+            .copy_checkout(&self.repository, &self.program)
             .expect("the files are brought to the machines");
         for machine in 0..3 {
             testbed
@@ -263,12 +265,11 @@ impl Scenario {
     }
 
     fn upgrade_all(&mut self) {
-        let (repository, binaries) =
-            (self.repository.clone(), Binaries::find(env!("CARGO_BIN_EXE_holdfast-under-test")));
+        let (repository, program) = (self.repository.clone(), self.program.clone());
         self.under_load("rolling upgrade", Clients::NoFailure, |testbed| {
             for machine in 0..3 {
-                let to = testbed.machines[machine].root().join("root/target/release");
-                copy_binaries(&binaries, &to, "the next version").expect("the new version is there");
+                let to = testbed.machines[machine].root().join("root/target/dist");
+                copy_program(&program, &to, "the next version").expect("the new version is there");
                 testbed
                     .run_documented_commands(&repository, "Upgrade, one machine", machine)
                     .expect("upgraded");
@@ -276,9 +277,8 @@ impl Scenario {
         });
         for node in Testbed::nodes() {
             let compare =
-                "cmp /proc/$(systemctl show --value --property=MainPID %)/exe /root/target/release/";
-            let file = if self.binaries.server.is_some() { "holdfast-server" } else { "holdfast" };
-            self.testbed.on(node, &format!("{compare}{file}")).expect("the new version runs");
+                "cmp /proc/$(systemctl show --value --property=MainPID %)/exe /root/target/dist/holdfast";
+            self.testbed.on(node, compare).expect("the new version runs");
         }
         self.assert_shards_are_spread();
     }

@@ -22,6 +22,7 @@ pub mod cluster;
 pub mod salvage;
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -50,18 +51,25 @@ enum Verb {
     Cluster(cluster::ClusterArguments),
     /// Let a stopped node whose log is damaged start again; first shows what would be lost
     Salvage(salvage::SalvageArguments),
-    /// Run one node, as holdfast-server does: server [CONFIG] [--OPTION VALUE …]
+    /// Run one node: server [CONFIG] [--OPTION VALUE …]
     #[command(disable_help_flag = true)]
     Server {
-        /// Arguments as for holdfast-server.
+        /// A configuration file, and directives as options.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
 }
 
+/// Under this name the program is `holdfast server`. Units and scripts call it so, by a link.
+const SERVER_NAME: &str = "holdfast-server";
+
 /// Entry point of the `holdfast` command.
 pub fn main() -> ExitCode {
     holdfast_server::secrets::hide_from_process_list();
+    let mut words = std::env::args_os();
+    if words.next().is_some_and(|name| Path::new(&name).ends_with(SERVER_NAME)) {
+        return holdfast_server::main(words.collect());
+    }
     let done = match Arguments::parse().verb {
         Verb::Server { arguments } => return holdfast_server::main(arguments),
         Verb::Up(arguments) => up::up(&arguments),

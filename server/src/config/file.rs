@@ -1,4 +1,4 @@
-//! Reads the lines of files, of the command line and of standard input, each with its place: `holdfast-server [file|-]
+//! Reads the lines of files, of the command line and of standard input, each with its place: `holdfast server [file|-]
 //! [--option value …]`. What the lines mean is in [`super::directives`].
 
 use std::ffi::OsString;

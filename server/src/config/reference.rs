@@ -1,5 +1,5 @@
 //! Writes docs/configuration.md from the table of directives, so that the document always agrees with the code. After a
-//! change write it again with `HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast-server --lib config::reference`.
+//! change write it again with `HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast server --lib config::reference`.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -160,7 +160,7 @@ const HEAD: &str = "\
 
 <!-- Written by server/src/config/reference.rs from the table of directives; change the table, not this file. -->
 
-`holdfast-server [FILE] [--NAME VALUE …]`: the file has redis.conf's syntax (`#` comments, quotes, `include`), `-` reads it from standard
+`holdfast server [FILE] [--NAME VALUE …]`: the file has redis.conf's syntax (`#` comments, quotes, `include`), `-` reads it from standard
 input, and an option wins over the file. An unknown or malformed directive is refused with its file and line, and the directive
 that was probably meant. Sizes: `1k` is 1000 bytes, `1kb` is 1024, and so on with `m` and `g`. [configs/holdfast.conf](../configs/holdfast.conf)
 is a commented file to start from.
@@ -297,7 +297,7 @@ fn the_document_says_what_the_table_says() {
     assert!(
         found == wanted,
         "docs/configuration.md is not what the table says; first difference: {different:?}. Write it anew: \
-         HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast-server --lib config::reference"
+         HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast server --lib config::reference"
     );
 }
 

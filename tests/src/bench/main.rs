@@ -1,7 +1,7 @@
 //! `holdfast-bench`: puts the same load on holdfast-server and redis-server, in turn and with the same options, and reports the
 //! ratios.
 //!
-//! * `cargo run --release -p holdfast-tests --bin holdfast-bench -- --all`: measures every row of the table in docs/performance.md
+//! * `cargo run --profile dist -p holdfast-tests --bin holdfast-bench -- --all`: measures every row of the table in docs/performance.md
 //!   against its goal, in about 25 minutes, and writes that document. `--section NAME` measures only one section of it.
 //! * Without these options: only redis-benchmark's tests, by default all of its default list.
 //!

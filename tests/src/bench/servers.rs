@@ -102,13 +102,11 @@ impl Launch {
     fn command(&self, cores: &Cores) -> Result<Command> {
         let mut command = match self.kind {
             Kind::Holdfast => {
-                let (program, verb) = match other_build() {
-                    Some(program) => (program, None),
-                    None => (std::env::current_exe().context("cannot find my own binary")?, Some(NODE_VERB)),
-                };
+                let program = other_build().map_or_else(std::env::current_exe, Ok);
+                let program = program.context("cannot find my own binary")?;
                 let mut command =
                     cores.command_at(self.core, program.to_str().context("a path that is not UTF-8")?);
-                command.args(verb).args(["--io-threads", &self.workers.to_string()]);
+                command.args([NODE_VERB, "--io-threads", &self.workers.to_string()]);
                 command
             }
             Kind::Redis => cores.command_at(self.core, "redis-server"),
@@ -335,10 +333,10 @@ impl Drop for Server {
     }
 }
 
-/// The holdfast-server to measure instead of this build: the one in the directory that the environment variable
+/// The program to measure instead of this build: the one in the directory that the environment variable
 /// `HOLDFAST_TEST_BINARIES` names. `None` when it is not set.
 pub fn other_build() -> Option<PathBuf> {
-    std::env::var_os("HOLDFAST_TEST_BINARIES").map(|directory| Path::new(&directory).join("holdfast-server"))
+    std::env::var_os("HOLDFAST_TEST_BINARIES").map(|directory| Path::new(&directory).join("holdfast"))
 }
 
 fn spawn(launch: &Launch, port: u16, directory: &Path, cores: &Cores) -> Result<Child> {

@@ -49,25 +49,11 @@ impl NodeLocation {
     }
 }
 
-/// The binaries to install.
-pub struct Binaries {
-    /// The tool `holdfast`.
-    pub tool: PathBuf,
-    /// `holdfast-server`. When it is `None`, a script that runs `holdfast server` is installed in its place.
-    pub server: Option<PathBuf>,
-}
-
-impl Binaries {
-    /// Those in the directory that the environment variable `HOLDFAST_TEST_BINARIES` names. Without the
-    /// variable, the binary that was built with the tests.
-    pub fn find(under_test: &str) -> Self {
-        match std::env::var_os("HOLDFAST_TEST_BINARIES").map(PathBuf::from) {
-            Some(directory) => {
-                Self { tool: directory.join("holdfast"), server: Some(directory.join("holdfast-server")) }
-            }
-            None => Self { tool: under_test.into(), server: None },
-        }
-    }
+/// The program to install: `holdfast` in the directory that the environment variable `HOLDFAST_TEST_BINARIES` names. Without the
+/// variable, the one that was built with the tests.
+pub fn program_to_install(under_test: &str) -> PathBuf {
+    let directory = std::env::var_os("HOLDFAST_TEST_BINARIES").map(PathBuf::from);
+    directory.map_or_else(|| under_test.into(), |directory| directory.join("holdfast"))
 }
 
 /// Three machines and their network. Fields are dropped in this order: the machines first, then their
@@ -117,12 +103,12 @@ impl Testbed {
         Ok(testbed)
     }
 
-    /// Copies the configuration files of the repository and the binaries to every machine, as if it had a checkout. The files have a
+    /// Copies the configuration files of the repository and the program to every machine, as if it had a checkout. The files have a
     /// password, and the secret that the page's own command makes.
     ///
     /// # Errors
     /// When they cannot be copied.
-    pub fn copy_checkout(&self, repository: &Path, binaries: &Binaries) -> anyhow::Result<()> {
+    pub fn copy_checkout(&self, repository: &Path, program: &Path) -> anyhow::Result<()> {
         let configs = self.directory.join("configs");
         let copy = |from: &Path, to: &Path| {
             run("cp", &["-r", &from.display().to_string(), &to.display().to_string()])
@@ -140,7 +126,7 @@ impl Testbed {
         for machine in &self.machines {
             let to = machine.root().join("root");
             copy(&configs, &to)?;
-            copy_binaries(binaries, &to.join("target/release"), "")?;
+            copy_program(program, &to.join("target/dist"), "")?;
         }
         Ok(())
     }
@@ -361,26 +347,16 @@ fn is_whole() -> anyhow::Result<()> {
     if masters != 3 { bail!("the cluster has {masters} masters, not 3") } else { Ok(()) }
 }
 
-/// Copies the binaries to a directory of a machine. `version` is appended to them, so that they differ from earlier copies;
+/// Copies the program to a directory of a machine. `version` is appended to it, so that it differs from earlier copies;
 /// these bytes are never read.
 ///
 /// # Errors
 /// When they cannot be read or written.
-pub fn copy_binaries(binaries: &Binaries, to: &Path, version: &str) -> anyhow::Result<()> {
+pub fn copy_program(program: &Path, to: &Path, version: &str) -> anyhow::Result<()> {
     fs::create_dir_all(to)?;
-    let mut tool = fs::read(&binaries.tool).with_context(|| format!("read {}", binaries.tool.display()))?;
-    tool.extend_from_slice(version.as_bytes());
-    fs::write(to.join("holdfast"), tool)?;
-    let server = match &binaries.server {
-        Some(path) => {
-            let mut bytes = fs::read(path).with_context(|| format!("read {}", path.display()))?;
-            bytes.extend_from_slice(version.as_bytes());
-            bytes
-        }
-        None => b"#!/bin/sh\nexec /usr/local/bin/holdfast server \"$@\"\n".to_vec(),
-    };
-    fs::write(to.join("holdfast-server"), server)?;
-    Ok(())
+    let mut bytes = fs::read(program).with_context(|| format!("read {}", program.display()))?;
+    bytes.extend_from_slice(version.as_bytes());
+    Ok(fs::write(to.join("holdfast"), bytes)?)
 }
 
 impl Drop for Testbed {
