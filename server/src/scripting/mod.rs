@@ -93,3 +93,27 @@ fn flags_of(node: &Node, command: ScriptCommand, request: Arguments<'_>) -> Opti
         ScriptCommand::Manage | ScriptCommand::Functions => None,
     }
 }
+
+/// What `server/lua` has changed in Lua itself. Scripts cannot call `load`, so these use a state without a sandbox.
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn lua_has_no_loader_of_bytecode() {
+        let script = "return loadstring(string.dump(function() end)) == nil";
+        assert!(mlua::Lua::new().load(script).eval::<bool>().unwrap());
+    }
+
+    #[test]
+    fn the_name_of_a_chunk_survives_a_collection_while_the_chunk_is_parsed() {
+        let script = r#"
+            local others = {}
+            local chunk = load(function()
+                collectgarbage()
+                for number = 1, 100 do others[number] = string.format("%07d", number) end
+            end)
+            return chunk, others"#;
+        let lua = mlua::Lua::new();
+        let (chunk, _others): (mlua::Function, mlua::Table) = lua.load(script).eval().unwrap();
+        assert_eq!(chunk.info().source.as_deref(), Some("=(load)"));
+    }
+}
