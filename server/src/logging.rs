@@ -9,23 +9,25 @@ use std::fs::File;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{Registry, reload};
 
 use crate::config::{Config, LogFormat, LogLevel};
 use lines::Lines;
 
-type Reload = Box<dyn Fn(EnvFilter) -> Result<(), String> + Send + Sync>;
-
 /// Changes the level. There is one log per process.
-static RELOAD: OnceLock<Reload> = OnceLock::new();
+static RELOAD: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
 /// openraft logs each message that it sends. These lines are left out, because holdfast logs the results itself.
-fn filter(level: LogLevel) -> EnvFilter {
-    EnvFilter::new(match level {
-        LogLevel::Debug => "debug,openraft=info",
-        LogLevel::Verbose | LogLevel::Notice => "info,openraft=off",
-        LogLevel::Warning => "warn,openraft=off",
-    })
+fn filter(level: LogLevel) -> Targets {
+    let (own, raft) = match level {
+        LogLevel::Debug => (LevelFilter::DEBUG, LevelFilter::INFO),
+        LogLevel::Verbose | LogLevel::Notice => (LevelFilter::INFO, LevelFilter::OFF),
+        LogLevel::Warning => (LevelFilter::WARN, LevelFilter::OFF),
+    };
+    Targets::new().with_default(own).with_target("openraft", raft)
 }
 
 /// Begins to log as configured.
@@ -43,8 +45,11 @@ pub fn start(config: &Config) -> Result<(), String> {
     } else {
         Box::new(|| Box::new(std::io::stdout()))
     };
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter(config.loglevel))
+    let (filter, handle) = reload::Layer::new(filter(config.loglevel));
+    // A second log does not start, so the first one's handle is kept.
+    RELOAD.set(handle).ok();
+    let filtered = tracing_subscriber::registry().with(filter);
+    let output = tracing_subscriber::fmt::layer()
         .with_target(false)
         .with_ansi(false)
         // Otherwise tracing would report a failed write on standard error, and end the process when that is on the same full disk.
@@ -53,33 +58,22 @@ pub fn start(config: &Config) -> Result<(), String> {
     let for_journal = !to_file && lines::go_to_journal();
     let set = match config.log_format {
         LogFormat::Json => {
-            let builder =
-                builder.json().map_event_format(|inner| Lines { inner, for_journal, with_names: false });
-            let builder = builder.with_filter_reloading();
-            let handle = builder.reload_handle();
-            keep(move |filter| handle.reload(filter).map_err(|error| error.to_string()));
-            builder.try_init()
+            let lines =
+                output.json().map_event_format(|inner| Lines { inner, for_journal, with_names: false });
+            filtered.with(lines).try_init()
         }
         LogFormat::Text => {
-            let builder = builder.map_event_format(|inner| Lines { inner, for_journal, with_names: true });
-            let builder = builder.with_filter_reloading();
-            let handle = builder.reload_handle();
-            keep(move |filter| handle.reload(filter).map_err(|error| error.to_string()));
-            builder.try_init()
+            let lines = output.map_event_format(|inner| Lines { inner, for_journal, with_names: true });
+            filtered.with(lines).try_init()
         }
     };
     set.map_err(|error| format!("cannot start logging: {error}"))
 }
 
-fn keep(reload: impl Fn(EnvFilter) -> Result<(), String> + Send + Sync + 'static) {
-    // A second log does not start, so the first one's function is kept.
-    RELOAD.set(Box::new(reload)).ok();
-}
-
 /// CONFIG SET loglevel: changes the level of the running log.
 pub fn set_level(level: LogLevel) {
-    let Some(reload) = RELOAD.get() else { return };
-    if let Err(error) = reload(filter(level)) {
-        tracing::error!(error, "the log level could not be changed");
+    let Some(handle) = RELOAD.get() else { return };
+    if let Err(error) = handle.reload(filter(level)) {
+        tracing::error!(%error, "the log level could not be changed");
     }
 }
