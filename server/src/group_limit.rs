@@ -2,7 +2,7 @@
 //! is done all records stay in memory, and no key can be evicted.
 
 use holdfast_ids::SlotId;
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 
 use crate::command_table::errors::{CommandError, CommandResult};
 use crate::command_table::{CommandSpec, Flag, keys};
@@ -33,7 +33,7 @@ impl GroupLimit {
     pub fn check(
         self,
         node: &Node,
-        data: &SlotSet<'_>,
+        data: &LockedSlots<'_>,
         spec: &CommandSpec,
         config: &Config,
     ) -> CommandResult {
@@ -47,7 +47,7 @@ impl GroupLimit {
     fn check_added(
         self,
         node: &Node,
-        data: &SlotSet<'_>,
+        data: &LockedSlots<'_>,
         spec: &CommandSpec,
         config: &Config,
     ) -> CommandResult {
@@ -69,7 +69,7 @@ impl GroupLimit {
     #[inline]
     pub fn count(
         self,
-        data: &mut SlotSet<'_>,
+        data: &mut LockedSlots<'_>,
         spec: &'static CommandSpec,
         words: Arguments<'_>,
         config: &Config,

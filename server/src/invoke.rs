@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use holdfast_storage::mutation::{DeleteReason, Mutation};
-use holdfast_storage::slots::{Refusal, SlotSet};
+use holdfast_storage::slots::{LockedSlots, Refusal};
 
 use crate::command_table::arguments::integer;
 use crate::command_table::errors::CommandError;
@@ -121,7 +121,7 @@ fn fenced(node: &Arc<Node>, context: &mut DataContext<'_, '_>) -> CommandResult 
 /// deletion.
 #[inline]
 pub fn expire_declared(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     spec: &'static CommandSpec,
     arguments: Arguments<'_>,
     node: &Node,
@@ -132,7 +132,12 @@ pub fn expire_declared(
 }
 
 #[inline(never)]
-fn delete_expired(data: &mut SlotSet<'_>, spec: &'static CommandSpec, arguments: Arguments<'_>, node: &Node) {
+fn delete_expired(
+    data: &mut LockedSlots<'_>,
+    spec: &'static CommandSpec,
+    arguments: Arguments<'_>,
+    node: &Node,
+) {
     // A write was admitted, so it deletes them in any case, even if the disk has become full since. Otherwise it would
     // treat an expired key as missing, and log a change that does not fit the stored value. A read does not write to
     // the log while writes are held back.
@@ -173,7 +178,7 @@ pub fn check_writable(node: &Node, spec: &CommandSpec, config: &Config) -> Comma
 
 /// Whether a command in a cluster got its slots while this node was the master. If the node has become a replica since, it closes the slots only when
 /// the command has ended.
-fn began_as_master(node: &Node, data: &SlotSet<'_>) -> bool {
+fn began_as_master(node: &Node, data: &LockedSlots<'_>) -> bool {
     node.cluster.is_some() && data.may_change()
 }
 
@@ -183,7 +188,7 @@ fn began_as_master(node: &Node, data: &SlotSet<'_>) -> bool {
 /// The same, but not READONLY if the command began on a master: clients of a cluster do not expect that.
 pub fn check_writable_with_slots(
     node: &Node,
-    data: &SlotSet<'_>,
+    data: &LockedSlots<'_>,
     spec: &CommandSpec,
     config: &Config,
 ) -> CommandResult {
@@ -201,7 +206,7 @@ impl ScriptFlags {
     pub fn check(
         self,
         node: &Node,
-        data: &SlotSet<'_>,
+        data: &LockedSlots<'_>,
         config: &Config,
         (read_only, is_out_of_memory): (bool, bool),
     ) -> CommandResult {

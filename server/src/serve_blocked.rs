@@ -8,7 +8,7 @@ use std::sync::Arc;
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use holdfast_storage::log::AppendError;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
-use holdfast_storage::slots::{Scratch, SlotSet};
+use holdfast_storage::slots::{LockedSlots, Scratch};
 use holdfast_storage::watch;
 use smallvec::SmallVec;
 use tokio::sync::watch::Receiver;
@@ -91,7 +91,7 @@ impl BlockedRequest {
         client: &Arc<ClientInfo>,
         (id, command, arguments): (CommandId, &'static BlockingCommand, Arguments<'_>),
         keys: impl Iterator<Item = usize>,
-        data: &mut SlotSet<'_>,
+        data: &mut LockedSlots<'_>,
         (mut queue_position, protocol, roles): (QueuePosition, Protocol, Option<Receiver<()>>),
     ) -> Self {
         let mut bytes = Vec::new();
@@ -210,12 +210,12 @@ struct ServedClients {
 
 /// Serves the clients that wait for keys which the command has changed. Called when the command is done, before its records are committed.
 #[inline]
-pub fn serve(data: &mut SlotSet<'_>) -> Served {
+pub fn serve(data: &mut LockedSlots<'_>) -> Served {
     Served(data.take_changed_key().map(|first| serve_all(data, first)))
 }
 
 #[cold]
-fn serve_all(data: &mut SlotSet<'_>, first: (DatabaseId, Box<[u8]>)) -> Box<ServedClients> {
+fn serve_all(data: &mut LockedSlots<'_>, first: (DatabaseId, Box<[u8]>)) -> Box<ServedClients> {
     let (selected, mut served) = (data.database(), Box::<ServedClients>::default());
     let mut next = Some(first);
     while let Some((database, key)) = next {
@@ -227,7 +227,7 @@ fn serve_all(data: &mut SlotSet<'_>, first: (DatabaseId, Box<[u8]>)) -> Box<Serv
     served
 }
 
-fn serve_key(data: &mut SlotSet<'_>, key: &[u8], served: &mut ServedClients) {
+fn serve_key(data: &mut LockedSlots<'_>, key: &[u8], served: &mut ServedClients) {
     if !data.may_change() {
         return;
     }

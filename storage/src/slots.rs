@@ -1,4 +1,4 @@
-//! The 16384 slots, each under its own lock. Commands read and change them through a [`SlotSet`]: it holds the locks of
+//! The 16384 slots, each under its own lock. Commands read and change them through a [`LockedSlots`]: it holds the locks of
 //! the slots that the command needs, applies the command's mutations, and appends the records to the log before it
 //! releases the locks. So the order of a slot's records in the log is the order of execution, and every change has its
 //! record. The modules are listed in layer order, lowest first.
@@ -23,5 +23,5 @@ mod waiting_clients;
 pub use all_slots::Slots;
 pub use lookups::Lookups;
 pub use observer::{ChangeObserver, KeyEventListener};
-pub use set::{NotHeld, Refusal, Scratch, SlotSet};
+pub use set::{LockedSlots, NotHeld, Refusal, Scratch};
 pub use slot::{MoveState, ReplayError, Slot};

@@ -20,7 +20,7 @@ use crate::mutation::{DecodeError, DeleteReason, Expiry, Mutation, decode_body};
 use crate::platform::clock;
 use crate::platform::sabotage::{self, Switch};
 use crate::slot_moves::{MOVING, MoveNote, TOKENS, next_token, tokens_above};
-use crate::slots::{MoveState, Scratch, Slot, SlotSet};
+use crate::slots::{LockedSlots, MoveState, Scratch, Slot};
 use crate::store::Store;
 use crate::types::value_format::VALUE_FORMAT_VERSION;
 
@@ -446,7 +446,7 @@ fn change(
     store: &Store,
     slot: SlotId,
     scratch: &mut Scratch,
-    work: impl FnOnce(&mut SlotSet<'_>) -> Result<(), TransferError>,
+    work: impl FnOnce(&mut LockedSlots<'_>) -> Result<(), TransferError>,
 ) -> Result<(), TransferError> {
     let mut set = store.lock_moving(slot, clock::wall_clock_ms(), scratch);
     if !set.may_change() {
@@ -457,7 +457,7 @@ fn change(
     worked
 }
 
-fn write_note(set: &mut SlotSet<'_>, slot: SlotId, mutation: &Mutation<'_>) -> Result<(), TransferError> {
+fn write_note(set: &mut LockedSlots<'_>, slot: SlotId, mutation: &Mutation<'_>) -> Result<(), TransferError> {
     set.select(DatabaseId::SYSTEM);
     let noted = set.try_mutate_in(slot, mutation);
     set.select(DatabaseId::ZERO);
@@ -465,22 +465,22 @@ fn write_note(set: &mut SlotSet<'_>, slot: SlotId, mutation: &Mutation<'_>) -> R
 }
 
 /// Writes the note that says how the slot moves.
-fn note_move(set: &mut SlotSet<'_>, slot: SlotId, moving: MoveNote) -> Result<(), TransferError> {
+fn note_move(set: &mut LockedSlots<'_>, slot: SlotId, moving: MoveNote) -> Result<(), TransferError> {
     let value = moving.text().into_bytes().into();
     write_note(set, slot, &Mutation::SetString { key: MOVING.into(), value, expiry: Expiry::Clear })
 }
 
 /// Deletes the note that the slot is moving.
-fn delete_move_note(set: &mut SlotSet<'_>, slot: SlotId) -> Result<(), TransferError> {
+fn delete_move_note(set: &mut LockedSlots<'_>, slot: SlotId) -> Result<(), TransferError> {
     write_note(set, slot, &Mutation::Delete { key: MOVING.into(), reason: DeleteReason::Command })
 }
 
 /// Writes the note with the number that is added to the slot's tokens.
-fn note_tokens(set: &mut SlotSet<'_>, slot: SlotId, value: i64) -> Result<(), TransferError> {
+fn note_tokens(set: &mut LockedSlots<'_>, slot: SlotId, value: i64) -> Result<(), TransferError> {
     write_note(set, slot, &Mutation::SetInteger { key: TOKENS.into(), value })
 }
 
-fn load(set: &mut SlotSet<'_>, slot: SlotId, entry: Entry<'_>) -> Result<(), ApplyError> {
+fn load(set: &mut LockedSlots<'_>, slot: SlotId, entry: Entry<'_>) -> Result<(), ApplyError> {
     let (key, value) = (entry.key.into(), entry.value.into());
     set.select(entry.database);
     let mutation = match entry.is_more {

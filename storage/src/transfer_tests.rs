@@ -79,7 +79,7 @@ fn owner(owner: SlotOwner) -> impl Fn(SlotId) -> SlotOwner {
 fn parts_of_partitioned_sets_move_with_their_slot_and_flushall_leaves_them() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (from, to) = (open(one.path()), open(two.path()));
-    let change = |store: &Store, work: &dyn Fn(&mut SlotSet<'_>)| {
+    let change = |store: &Store, work: &dyn Fn(&mut LockedSlots<'_>)| {
         let mut scratch = Scratch::default();
         let mut set = store.lock(&[slot()], 1, &mut scratch);
         work(&mut set);

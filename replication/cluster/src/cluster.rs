@@ -16,7 +16,7 @@ use crate::handover::{ForcedFailover, MasterSide, ReplicaSide};
 use crate::interface::{Destination, Input, Outputs, OwnRecord, Send, Settings};
 use crate::join::{Joining, Target};
 use crate::lease::{self, Lease, VoterChange, WithheldLeases};
-use crate::message::{Body, Header, Message, MessageCounts, NodeReport, Positions, Whereabouts};
+use crate::message::{Body, Header, LogReport, Message, MessageCounts, NodeReport, Whereabouts};
 use crate::node_table::NodeTable;
 use crate::random::Random;
 use crate::rebalance::Rebalance;
@@ -71,7 +71,7 @@ pub struct Cluster {
     replica_side: ReplicaSide,
     master_side: MasterSide,
     forced_failover: ForcedFailover,
-    positions: Option<Positions>,
+    positions: Option<LogReport>,
     holds_keys: bool,
     /// The registry has had this node in the shard whose data it holds. If the node is missing from the registry
     /// later, it was removed.
@@ -197,7 +197,7 @@ impl Cluster {
             }
             Input::Voting(voting) => self.voting = voting,
             Input::CanVote(can_vote) => self.on_can_vote(now_ms, can_vote, &mut out),
-            Input::Positions(positions) => self.on_positions(now_ms, positions, &mut out),
+            Input::Log(positions) => self.on_positions(now_ms, positions, &mut out),
             Input::WritesPaused { epoch, end } => self.master_side.on_paused(epoch, end),
             Input::HoldsKeys(holds_keys) => self.holds_keys = holds_keys,
             Input::Meet(_) if self.joining.has_failed() => out.answer = Some(Err(Refusal::Joining)),

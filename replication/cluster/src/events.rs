@@ -36,7 +36,7 @@ pub enum Event {
     /// of another shard, the log and the data are of no use here: a replica takes a full copy, and a master (a node that
     /// was forgotten and founded a cluster again) starts empty.
     ///
-    /// Afterwards feed [`crate::Input::Positions`] with `fence` at least `epoch`.
+    /// Afterwards feed [`crate::Input::Log`] with `fence` at least `epoch`.
     Role {
         /// Its shard.
         shard: ShardId,
@@ -46,7 +46,7 @@ pub enum Event {
         role: Role,
     },
     /// An election at `epoch` is under way in this node's shard. Accept no more frames of an older epoch, and send no more
-    /// acknowledgements of one, neither to a master nor to a client. Once that is certain, feed [`crate::Input::Positions`]
+    /// acknowledgements of one, neither to a master nor to a client. Once that is certain, feed [`crate::Input::Log`]
     /// with `fence` at least `epoch`.
     Fence {
         /// The shard.

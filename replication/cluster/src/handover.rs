@@ -5,7 +5,7 @@
 use holdfast_ids::{Epoch, LogPoint, NodeId, ShardId};
 
 use crate::change::{Change, Refusal};
-use crate::message::{Body, Positions};
+use crate::message::{Body, LogReport};
 use crate::registry::Registry;
 use crate::shard_register::{Pending, ShardRegister};
 
@@ -55,7 +55,7 @@ pub fn may_fail_over(registry: &Registry, me: NodeId) -> Result<(ShardId, &Shard
 pub fn handover_to_best_replica(
     registry: &Registry,
     me: NodeId,
-    positions: impl Fn(NodeId) -> Option<Positions>,
+    positions: impl Fn(NodeId) -> Option<LogReport>,
 ) -> Result<Change, Refusal> {
     let (shard, register) = registry.shard_of(me).ok_or(Refusal::UnknownNode(me))?;
     if register.master != me {
@@ -85,7 +85,7 @@ pub fn handover_to_best_replica(
 pub fn election_when_log_fails(
     registry: &Registry,
     me: NodeId,
-    positions: impl Fn(NodeId) -> Option<Positions>,
+    positions: impl Fn(NodeId) -> Option<LogReport>,
 ) -> Result<Change, Refusal> {
     let (shard, register) = registry.shard_of(me).ok_or(Refusal::UnknownNode(me))?;
     if register.master != me {
@@ -94,7 +94,7 @@ pub fn election_when_log_fails(
     if matches!(register.pending, Some(Pending::Election { .. })) {
         return Err(Refusal::ElectionUnderWay(shard));
     }
-    let can_lead = |at: &Positions| at.shard == shard && at.whole && at.can_write && at.trusted;
+    let can_lead = |at: &LogReport| at.shard == shard && at.whole && at.can_write && at.trusted;
     let may_lead = |node: &&NodeId| {
         register.in_sync.contains(*node) && registry.nodes.get(node).is_some_and(|record| !record.no_failover)
     };
@@ -120,7 +120,7 @@ impl ReplicaSide {
         &mut self,
         registry: &Registry,
         me: NodeId,
-        positions: Option<Positions>,
+        positions: Option<LogReport>,
         now_ms: u64,
     ) -> ReplicaStep {
         let now_in = registry.shard_of(me);
@@ -165,10 +165,10 @@ impl ReplicaSide {
         ReplicaStep::GaveUp(shard)
     }
 
-    fn has_caught_up(&self, epoch: Epoch, shard: ShardId, positions: Option<Positions>) -> bool {
+    fn has_caught_up(&self, epoch: Epoch, shard: ShardId, positions: Option<LogReport>) -> bool {
         let Some(end) = self.ready.filter(|(of, _)| *of == epoch).map(|(_, end)| end) else { return false };
         // A client's long read may keep this node from applying what its log has. Meanwhile it could not serve as master.
-        let has_all = |at: Positions| at.written >= end && at.applied_lsn >= end.lsn;
+        let has_all = |at: LogReport| at.written >= end && at.applied_lsn >= end.lsn;
         positions.is_some_and(|at| at.shard == shard && at.whole && has_all(at))
     }
 }
@@ -345,12 +345,12 @@ mod tests {
         let register = &registry.shards[&shard];
         let Some(Pending::Handover { epoch, .. }) = register.pending else { panic!("no handover") };
         let end = LogPoint { epoch, lsn: Lsn(100) };
-        let at = |applied| Positions {
+        let at = |applied| LogReport {
             shard,
             written: end,
             applied_lsn: Lsn(applied),
             whole: true,
-            ..Positions::default()
+            ..LogReport::default()
         };
         let mut side = ReplicaSide::default();
         side.on_ready(epoch, end);
@@ -362,7 +362,7 @@ mod tests {
     #[test]
     fn a_replica_that_has_just_come_from_another_shard_takes_over_once_it_is_in_sync() {
         let mut registry = cluster(3, 1);
-        let stale = Positions { shard: shard_id(2), can_write: true, ..Positions::default() };
+        let stale = LogReport { shard: shard_id(2), can_write: true, ..LogReport::default() };
         let to = |registry: &Registry| match handover_to_best_replica(registry, node_id(1), |_| Some(stale)) {
             Ok(Change::BeginHandover { to, .. }) => Some(to),
             _ => None,
@@ -384,14 +384,14 @@ mod tests {
                 let applied_lsn = Lsn(if node == node_id(late) { 99 } else { 100 });
                 let written = LogPoint { epoch: Epoch(1), lsn: Lsn(100) };
                 let (shard, whole, can_write, trusted) = (shard_id(1), true, true, true);
-                Some(Positions {
+                Some(LogReport {
                     shard,
                     written,
                     applied_lsn,
                     whole,
                     can_write,
                     trusted,
-                    ..Positions::default()
+                    ..LogReport::default()
                 })
             };
             let handover = handover_to_best_replica(&registry, node_id(1), positions);

@@ -1,5 +1,5 @@
 //! How far members have acknowledged the log, why a replica is out of the in-sync set, and when to ask for a smaller or larger set. Pure
-//! functions of what members reported; `set_keeper` has the state of a master that uses them.
+//! functions of what members reported; `in_sync_keeper` has the state of a master that uses them.
 
 use alloc::collections::BTreeSet;
 
@@ -29,21 +29,6 @@ impl Ack {
     pub fn at(&self, durable: bool) -> Lsn {
         if durable { self.durable_lsn } else { self.written_lsn }
     }
-}
-
-/// Up to where writes may be acknowledged to clients: this node and all other members of the in-sync set must have them.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CommitRule {
-    /// This node must have handed the write to the kernel.
-    Written {
-        /// Up to where all other members have the log; the highest LSN when there are none to wait for.
-        others: Lsn,
-    },
-    /// This node must have the write on its disk.
-    Durable {
-        /// Up to where all other members have the log; the highest LSN when there are none to wait for.
-        others: Lsn,
-    },
 }
 
 /// A replica as its master sees it.

@@ -12,7 +12,7 @@ use crate::change::{Change, NodeAddress, Refusal};
 use crate::events::Event;
 use crate::in_sync::WriteAck;
 use crate::join::Target;
-use crate::message::{Message, Positions, Whereabouts};
+use crate::message::{LogReport, Message, Whereabouts};
 use crate::registry::Registry;
 use crate::view::View;
 
@@ -142,7 +142,7 @@ pub enum Input {
     /// Whether this node can vote in the metadata group. It cannot when its Raft has stopped, and should not when it is about to stop.
     CanVote(bool),
     /// Where this node's own log stands. Fed after a fence or role was carried out, and every 100 ms or so.
-    Positions(Positions),
+    Log(LogReport),
     /// Writes are held for the handover at `epoch`: the log ends at `end` and stays there.
     WritesPaused {
         /// The handover's epoch, from [`Event::PauseWrites`].

@@ -20,7 +20,7 @@
 //!    [`Change::Found`].
 //! 2. Feed `Tick` every 100 ms, [`Input::Received`] for each gossip message, [`Input::Registry`] whenever the metadata
 //!    state machine has applied something, and [`Input::Leader`] when Raft's leader changes. Feed the
-//!    [`Input::Positions`] of this node's log every 100 ms, and at once after a fence or role was carried out. Feed
+//!    [`Input::Log`] of this node's log every 100 ms, and at once after a fence or role was carried out. Feed
 //!    [`Input::HoldsKeys`] when it changes, and [`Input::OwnRecord`] when this node learns its own address (the local
 //!    address of a bus connection will do). `now_ms` is a monotonic clock that starts well above 0 (0 means "never" in
 //!    [`Liveness`]).
@@ -47,7 +47,7 @@
 //! 2. A majority of voters suspects the node: [`Event::Failed`], which the voters broadcast.
 //! 3. The metadata leader's core proposes [`Change::BeginElection`].
 //! 4. Once that is committed, every member of the shard gets [`Event::Fence`]. Its driver stops taking frames of the old
-//!    epoch and feeds `Positions` with `fence` at the new one. Gossip carries these positions to the leader.
+//!    epoch and feeds `LogReport` with `fence` at the new one. Gossip carries these positions to the leader.
 //! 5. When all living members have answered, or after a time limit, the leader proposes [`Change::Promote`] of the
 //!    freshest member. It waits until the old master can no longer serve ([`lease`]).
 //! 6. Once that is committed, every member of the shard gets [`Event::Role`].
@@ -60,7 +60,7 @@
 //! 1. [`Input::Failover`] on the replica leads to [`Change::BeginHandover`].
 //! 2. The master gets [`Event::PauseWrites`], answers with [`Input::WritesPaused`] and tells the replica where its log
 //!    ends.
-//! 3. When the replica has applied the log up to that end, as its `Positions` show, it proposes [`Change::Promote`].
+//! 3. When the replica has applied the log up to that end, as its `LogReport` show, it proposes [`Change::Promote`].
 //! 4. Both get [`Event::Role`], and the old master gets [`Event::ResumeWrites`].
 //!
 //! When this takes too long, [`Change::AbortHandover`] and the promotion compete for one register, and writes resume
@@ -110,7 +110,7 @@ pub mod gossip;
 /// Decides whether this node may serve now.
 pub mod lease;
 /// A master's part in keeping the in-sync set: the committed LSN, and which changes of the set it asks for.
-pub mod set_keeper;
+pub mod in_sync_keeper;
 /// Elections: which members may win, and which one is the freshest.
 pub mod promotion;
 /// Planned failover without loss.
@@ -145,15 +145,15 @@ pub use change::{Change, Expected, NodeAddress, NodeRecord, Outcome, Refusal};
 pub use cluster::Cluster;
 pub use durations::Durations;
 pub use events::{Event, Role};
-pub use in_sync::{Ack, CommitRule, SetChange, WriteAck};
+pub use in_sync::{Ack, SetChange, WriteAck};
+pub use in_sync_keeper::InSyncKeeper;
 pub use interface::{Destination, Failover, Input, Outputs, OwnRecord, Send, Settings};
 pub use join::Target;
 pub use message::{
-    Body, Header, JoinRequest, Message, MessageCounts, MessageKind, NodeReport, Positions, Whereabouts,
+    Body, Header, JoinRequest, LogReport, Message, MessageCounts, MessageKind, NodeReport, Whereabouts,
 };
 pub use registry::Registry;
 pub use registry_delta::{RegistryDelta, RegistryHistory};
-pub use set_keeper::SetKeeper;
 pub use shard_register::{Pending, ShardRegister};
 pub use slot_table::SlotTable;
 pub use start_claim::StartClaim;

@@ -11,7 +11,7 @@ use crate::change::NodeRecord;
 /// Where a node's log of its shard stands. The driver reports this node's positions; other nodes' positions come with every
 /// message.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Positions {
+pub struct LogReport {
     /// The shard whose log this is. Positions are ignored when the registry has the node in another shard.
     pub shard: ShardId,
     /// The node refuses frames of epochs below this one. So the fence tells whether positions were reported before or after
@@ -36,7 +36,7 @@ pub struct Positions {
     pub can_write: bool,
 }
 
-impl Positions {
+impl LogReport {
     /// How fresh this member's data are, for comparisons: where its log ends, and among equals how much of the log it has applied. A member that
     /// has applied more can lead sooner.
     pub fn freshness(&self) -> (LogPoint, Lsn) {
@@ -76,7 +76,7 @@ pub struct Header {
     /// The sender can vote in the metadata group: its Raft runs, and it is not about to stop.
     pub can_vote: bool,
     /// Where the sender's log stands; `None` while the sender does not know it yet.
-    pub positions: Option<Positions>,
+    pub positions: Option<LogReport>,
     /// On a ping: a token that the answer carries back. Only the ping's sender can interpret it.
     pub ping_token: u64,
     /// On a pong: the token of the answered ping, when the sender grants the receiver a lease. The lease counts from when

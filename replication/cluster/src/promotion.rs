@@ -7,7 +7,7 @@ use core::cmp::Reverse;
 use holdfast_ids::{Epoch, NodeId, ShardId};
 
 use crate::in_sync::WriteAck;
-use crate::message::Positions;
+use crate::message::LogReport;
 use crate::shard_register::ShardRegister;
 use crate::view::Health;
 
@@ -71,7 +71,7 @@ pub struct MemberState {
     /// `cluster-replica-no-failover yes`.
     pub no_failover: bool,
     /// Where its log stands, as it last reported.
-    pub positions: Option<Positions>,
+    pub positions: Option<LogReport>,
 }
 
 /// What to do about an election now.
@@ -143,12 +143,12 @@ impl Election<'_> {
         if !all_answered && self.watched_ms < rules.collect_ms_max() {
             return Decision::Wait;
         }
-        let leaders: Vec<(&MemberState, Positions)> = members
+        let leaders: Vec<(&MemberState, LogReport)> = members
             .iter()
             .filter_map(|s| Some((s, self.answer(s)?)))
             .filter(|(s, positions)| self.may_lead(rules, s, positions))
             .collect();
-        let is_safe = |(s, _): &&(&MemberState, Positions)| self.keeps_write_ack(s.node);
+        let is_safe = |(s, _): &&(&MemberState, LogReport)| self.keeps_write_ack(s.node);
         let mut eligible: Vec<_> = leaders.iter().filter(is_safe).copied().collect();
         if self.register.write_ack == WriteAck::InSync {
             if eligible.iter().any(|(_, positions)| positions.trusted) {
@@ -186,7 +186,7 @@ impl Election<'_> {
     fn only_holder_of_writes(
         &self,
         members: &[MemberState],
-        may_lead: &[(&MemberState, Positions)],
+        may_lead: &[(&MemberState, LogReport)],
     ) -> Option<NodeId> {
         let has_lost = |s: &MemberState| self.reported(s).is_some_and(|at| !at.whole || !at.trusted);
         if !self.in_sync(members).any(|s| !self.is_barred(s) && has_lost(s)) {
@@ -209,9 +209,9 @@ impl Election<'_> {
         self.register.in_sync.iter().all(|node| members.iter().any(|s| s.node == *node && is(s)))
     }
 
-    fn freshest(&self, of: &[(&MemberState, Positions)]) -> Option<NodeId> {
+    fn freshest(&self, of: &[(&MemberState, LogReport)]) -> Option<NodeId> {
         let is_new = |node: NodeId| node != self.register.master;
-        let rank = |(s, at): &&(&MemberState, Positions)| (Reverse(at.freshness()), is_new(s.node), s.node);
+        let rank = |(s, at): &&(&MemberState, LogReport)| (Reverse(at.freshness()), is_new(s.node), s.node);
         of.iter().min_by_key(rank).map(|(winner, _)| winner.node)
     }
 
@@ -230,7 +230,7 @@ impl Election<'_> {
 
     fn decide_forced(&self, members: &[MemberState], candidate: NodeId) -> Decision {
         let member = members.iter().find(|s| s.node == candidate);
-        let is_sure = |at: Positions| at.trusted || self.register.write_ack == WriteAck::Local;
+        let is_sure = |at: LogReport| at.trusted || self.register.write_ack == WriteAck::Local;
         let wins = |s: &MemberState| self.answer(s).is_some_and(is_sure) && self.keeps_write_ack(candidate);
         // Its data need not even be complete: the operator has said that there is nothing better.
         let wins_with_loss = |s: &MemberState| {
@@ -250,16 +250,16 @@ impl Election<'_> {
 
     /// What the member has reported about this shard's log after the fence. That is newer than the election, so an older suspicion or FAIL of
     /// the member does not matter.
-    fn reported(&self, member: &MemberState) -> Option<Positions> {
+    fn reported(&self, member: &MemberState) -> Option<LogReport> {
         member.positions.filter(|at| member.heard && at.shard == self.shard && at.fence >= self.epoch)
     }
 
     /// The member's positions if they count as an answer: it has the whole data and a log that accepts records.
-    fn answer(&self, member: &MemberState) -> Option<Positions> {
+    fn answer(&self, member: &MemberState) -> Option<LogReport> {
         self.reported(member).filter(|positions| positions.whole && positions.can_write)
     }
 
-    fn may_lead(&self, rules: &Rules, member: &MemberState, positions: &Positions) -> bool {
+    fn may_lead(&self, rules: &Rules, member: &MemberState, positions: &LogReport) -> bool {
         let is_master = member.node == self.register.master;
         !self.is_barred(member) && (is_master || positions.stream_down_ms <= rules.staleness_ms_max())
     }

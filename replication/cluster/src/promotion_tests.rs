@@ -27,7 +27,7 @@ fn register() -> ShardRegister {
 /// Member `n` answered with a log of epoch 5 that ends at `lsn` and is on its disk.
 fn answered(n: u8, lsn: u64) -> MemberState {
     let written = LogPoint { epoch: Epoch(5), lsn: Lsn(lsn) };
-    let positions = Positions {
+    let positions = LogReport {
         shard: shard_id(1),
         fence: EPOCH,
         written,
@@ -61,7 +61,7 @@ fn silent(n: u8) -> MemberState {
     MemberState { health: Health::Fine, heard: true, ..dead(n) }
 }
 
-fn with(member: MemberState, change: impl Fn(&mut Positions)) -> MemberState {
+fn with(member: MemberState, change: impl Fn(&mut LogReport)) -> MemberState {
     let mut positions = member.positions.unwrap();
     change(&mut positions);
     MemberState { positions: Some(positions), ..member }

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use holdfast_ids::{Cause, Epoch, NodeId, SLOT_COUNT, ShardId, SlotId, SlotRange};
 
 use crate::change::{NodeAddress, NodeRecord};
-use crate::message::{MessageCounts, Positions};
+use crate::message::{LogReport, MessageCounts};
 use crate::registry::Registry;
 use crate::shard_register::Pending;
 use crate::slot_table::range_len;
@@ -41,7 +41,7 @@ pub struct Liveness {
     /// Voters that report it as failing (CLUSTER COUNT-FAILURE-REPORTS).
     pub failure_reports: usize,
     /// Where its log stands, as it last reported.
-    pub positions: Option<Positions>,
+    pub positions: Option<LogReport>,
 }
 
 /// Why the cluster is down (`cluster_state:fail`).

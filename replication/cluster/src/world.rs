@@ -34,7 +34,7 @@ pub struct Node {
     /// The registry that its own metadata log gives; a start begins with it.
     applied: Arc<Registry>,
     incarnation: u64,
-    pub positions: Positions,
+    pub positions: LogReport,
     pub log: LogPoint,
     role: Option<(ShardId, Epoch, Role)>,
     fence: Epoch,
@@ -163,7 +163,7 @@ impl World {
             group,
             applied: Arc::new(self.groups.get(&group).map(|g| g.registry.clone()).unwrap_or_default()),
             incarnation: 0,
-            positions: Positions::default(),
+            positions: LogReport::default(),
             log: LogPoint::default(),
             role: None,
             fence: Epoch::ZERO,

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_cluster::random::Random;
 use holdfast_cluster::{
-    Cluster, Destination, Event, Input, Message, MessageKind, NodeRecord, OwnRecord, Positions, Registry,
+    Cluster, Destination, Event, Input, LogReport, Message, MessageKind, NodeRecord, OwnRecord, Registry,
     Send, Settings,
 };
 use holdfast_ids::{Epoch, LogPoint, Lsn, NodeId, Zone};
@@ -33,7 +33,7 @@ const FAILED: u8 = 2;
 struct Node {
     core: Option<Cluster>,
     record: NodeRecord,
-    positions: Positions,
+    positions: LogReport,
     /// The side of the cut on which the node is. It reaches only nodes on the same side.
     side: u8,
 }
@@ -114,7 +114,7 @@ impl World {
         for at in 0..count {
             ticking[rng.below(TICK_MS as usize)].push(at);
         }
-        let node = |record| Node { core: None, record, positions: Positions::default(), side: 0 };
+        let node = |record| Node { core: None, record, positions: LogReport::default(), side: 0 };
         let nodes = records.into_iter().map(node).collect();
         let mut world = Self {
             now_ms: 1_000_000,
@@ -162,7 +162,7 @@ impl World {
         };
         let settings = Settings { node_timeout_ms: self.timeout_ms, ..Settings::default() };
         *core = Some(Cluster::new(record.id, myself, settings, self.registry.clone(), seed));
-        *positions = Positions {
+        *positions = LogReport {
             shard: self.registry.nodes[&record.id].shard,
             written: LogPoint { epoch: Epoch(300), lsn: Lsn(123_456_789_012) },
             durable_lsn: Lsn(123_456_700_000),
@@ -170,7 +170,7 @@ impl World {
             whole: true,
             trusted: true,
             can_write: true,
-            ..Positions::default()
+            ..LogReport::default()
         };
         let row = node * self.nodes.len();
         let count = self.nodes.len();
@@ -182,7 +182,7 @@ impl World {
     }
 
     fn report_positions(&mut self, node: usize) {
-        self.feed(node, Input::Positions(self.nodes[node].positions));
+        self.feed(node, Input::Log(self.nodes[node].positions));
     }
 
     /// Kills a node.

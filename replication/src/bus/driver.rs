@@ -257,7 +257,7 @@ impl Driver {
     async fn feed_positions(&mut self) {
         let mut positions = self.stream.member.positions(platform::now_ms());
         positions.can_write &= !self.status.hangs() || sabotage::is_on(Switch::HangsIgnored);
-        self.feed(Input::Positions(positions)).await;
+        self.feed(Input::Log(positions)).await;
     }
 
     async fn on_connection_event(&mut self, event: ConnectionEvent) {

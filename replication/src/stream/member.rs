@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use holdfast_cluster::message::Positions;
+use holdfast_cluster::message::LogReport;
 use holdfast_ids::{Epoch, LogPoint, Lsn, ShardId};
 use holdfast_storage::log::LogHealth;
 use holdfast_storage::store::Store;
@@ -121,12 +121,12 @@ impl ShardMember {
 
     /// The log's positions for the cluster core. The bus's thread calls this all the time, so it waits neither for a disk nor for work that
     /// a master asked for. The fence in it shows the others that older work is finished.
-    pub fn positions(&self, now_ms: u64) -> Positions {
+    pub fn positions(&self, now_ms: u64) -> LogReport {
         // The fence is read first, so that the other values are never older than it.
         let fence = self.fence();
         let log = self.store.log();
         let down_since_ms = self.stream_down_since_ms.load(Ordering::Relaxed);
-        Positions {
+        LogReport {
             shard: self.store.shard_id(),
             fence,
             // After the log was thrown away, the LSN at which the new one begins does not show how much data this node has.

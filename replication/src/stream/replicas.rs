@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use holdfast_cluster::in_sync::{Ack, CommitRule, Follower, OutOfSyncReason, SetChange, WriteAck};
-use holdfast_cluster::set_keeper::{CommitTerms, SetKeeper};
+use holdfast_cluster::in_sync::{Ack, Follower, OutOfSyncReason, SetChange, WriteAck};
+use holdfast_cluster::in_sync_keeper::{CommitTerms, InSyncKeeper};
 use holdfast_cluster::shard_register::ShardRegister;
-use holdfast_ids::{Lsn, NodeId};
-use holdfast_storage::log::{CommitLimit, FsyncPolicy};
+use holdfast_ids::{CommitLimit, Lsn, NodeId};
+use holdfast_storage::log::FsyncPolicy;
 use holdfast_storage::store::{NeededByReplicas, Store};
 use parking_lot::Mutex;
 
@@ -140,7 +140,7 @@ struct State {
     /// The other members of this node's shard in the registry.
     members: BTreeSet<NodeId>,
     /// The in-sync set, and the changes of it that this node asked for as master.
-    keeper: SetKeeper,
+    keeper: InSyncKeeper,
     /// Replicas that this node, as master, asked to have dropped from the set, and why.
     leaving: BTreeMap<NodeId, OutOfSyncReason>,
     /// Replicas that were dropped since this node became master, why, and when (wall clock, ms).
@@ -206,7 +206,7 @@ impl Replicas {
             relax_at: None,
             replicas: BTreeMap::new(),
             members: BTreeSet::new(),
-            keeper: SetKeeper::default(),
+            keeper: InSyncKeeper::default(),
             leaving: BTreeMap::new(),
             absent: BTreeMap::new(),
             drops: BTreeMap::new(),
@@ -554,12 +554,8 @@ impl Replicas {
                 let has_replicas = !state.members.is_empty();
                 let terms = CommitTerms { me, has_replicas, durable: self.is_durable() };
                 let acked = |node| state.replicas.get(&node).map(Replica::acked).unwrap_or_default();
-                match state.keeper.commit_rule(&terms, acked) {
-                    CommitRule::Written { others } => (CommitLimit::Written { others }, false),
-                    CommitRule::Durable { others } => {
-                        (CommitLimit::Durable { others }, state.keeper.is_alone(me))
-                    }
-                }
+                let limit = state.keeper.commit_limit(&terms, acked);
+                (limit, matches!(limit, CommitLimit::Durable { .. }) && state.keeper.is_alone(me))
             }
         };
         let commit = match commit {

@@ -2,7 +2,7 @@
 //! `[version, header, body]`. Variants are written by name and fields by position: new ones go to the end and need a new version.
 
 use holdfast_cluster::change::{NodeAddress, NodeRecord};
-use holdfast_cluster::message::{Body, Header, JoinRequest, Message, NodeReport, Positions, Whereabouts};
+use holdfast_cluster::message::{Body, Header, JoinRequest, LogReport, Message, NodeReport, Whereabouts};
 use holdfast_ids::{ClusterId, Epoch, Incarnation, LogPoint, Lsn, NodeId, ShardId, SlotRange, Zone};
 use serde::{Deserialize, Serialize};
 
@@ -22,8 +22,8 @@ struct LogPointDef {
 }
 
 #[derive(Serialize, Deserialize)]
-#[serde(remote = "Positions")]
-struct PositionsDef {
+#[serde(remote = "LogReport")]
+struct LogReportDef {
     #[serde(with = "super::pack")]
     shard: ShardId,
     #[serde(with = "super::pack")]
@@ -63,7 +63,7 @@ struct HeaderDef {
     is_master: bool,
     can_vote: bool,
     #[serde(with = "super::pack")]
-    positions: Option<Positions>,
+    positions: Option<LogReport>,
     ping_token: u64,
     grants: Option<u64>,
 }
@@ -164,7 +164,7 @@ enum BodyDef {
 
 pack_as! {
     LogPoint => LogPointDef,
-    Positions => PositionsDef,
+    LogReport => LogReportDef,
     Header => HeaderDef,
     NodeReport => NodeReportDef,
     NodeAddress => NodeAddressDef,
@@ -216,7 +216,7 @@ mod tests {
             current_epoch: Epoch(u64::MAX),
             is_master: true,
             can_vote: true,
-            positions: Some(Positions {
+            positions: Some(LogReport {
                 shard: ShardId([6; 20]),
                 fence: Epoch(7),
                 written: LogPoint { epoch: Epoch(8), lsn: Lsn(9) },

@@ -1,7 +1,7 @@
 //! What the blocking commands share: BLPOP BRPOP BLMOVE BRPOPLPUSH BLMPOP BZPOPMIN BZPOPMAX BZMPOP XREAD XREADGROUP. What each of them
 //! takes is implemented with its data type.
 
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
 
 use crate::command_table::arguments::float_or;
@@ -12,10 +12,10 @@ use crate::resp::{Arguments, ReplyWriter};
 /// Takes elements from the command's keys, or only from the given key, and replies with them. Returns `false`, and writes no reply,
 /// when there is nothing for the client.
 pub type Take =
-    fn(&mut SlotSet<'_>, &mut ReplyWriter<'_>, Arguments<'_>, Option<&[u8]>) -> CommandResult<bool>;
+    fn(&mut LockedSlots<'_>, &mut ReplyWriter<'_>, Arguments<'_>, Option<&[u8]>) -> CommandResult<bool>;
 
 /// See [`BlockingCommand::fix_arguments`].
-pub type FixArguments = fn(&SlotSet<'_>, &mut [Box<[u8]>]);
+pub type FixArguments = fn(&LockedSlots<'_>, &mut [Box<[u8]>]);
 
 /// A blocking command.
 #[derive(Debug)]

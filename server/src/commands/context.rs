@@ -5,7 +5,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::{List, LiveHash, Set, SortedSet, Stream, StringRef, ValueRef};
 
 use crate::blocked_client::Answer;
@@ -29,7 +29,7 @@ pub struct DataContext<'c, 's> {
     /// The request, the command's name first.
     pub arguments: Arguments<'c>,
     /// The slots of the command's keys, locked; `data.now_ms()` is the command's time.
-    pub data: &'c mut SlotSet<'s>,
+    pub data: &'c mut LockedSlots<'s>,
     /// Receives the reply.
     pub reply: ReplyWriter<'c>,
     /// The only source of random numbers.
@@ -58,7 +58,7 @@ pub trait TypedValues {
     fn stream(&self, key: &[u8]) -> CommandResult<Option<&Stream>>;
 }
 
-impl TypedValues for SlotSet<'_> {
+impl TypedValues for LockedSlots<'_> {
     fn string(&self, key: &[u8]) -> CommandResult<Option<StringRef<'_>>> {
         typed(self.get(key), |value| match value {
             ValueRef::String(string) => Some(string),

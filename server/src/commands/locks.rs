@@ -3,7 +3,7 @@
 
 use holdfast_storage::mutation::{DeleteReason, Mutation, SmallList};
 use holdfast_storage::number::parse_i64;
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 
 use crate::command_table::arguments::{integer, is};
 use crate::command_table::errors::CommandError;
@@ -15,7 +15,7 @@ const TOKEN: &[u8] = b"token";
 const OWNER_BYTES_MAX: usize = 64 << 10;
 
 /// Owner and token of the lock at `name`; `None` when the lock is free.
-fn holder<'d>(data: &'d SlotSet<'_>, name: &[u8]) -> CommandResult<Option<(&'d [u8], i64)>> {
+fn holder<'d>(data: &'d LockedSlots<'_>, name: &[u8]) -> CommandResult<Option<(&'d [u8], i64)>> {
     let Some(hash) = data.hash(name)? else { return Ok(None) };
     let holder = hash.get(OWNER).zip(hash.get(TOKEN).and_then(parse_i64));
     let no_lock = "ERR the key holds a hash that is no lock of HF.LOCK";
@@ -26,12 +26,12 @@ fn holder<'d>(data: &'d SlotSet<'_>, name: &[u8]) -> CommandResult<Option<(&'d [
 ///
 /// # Errors
 /// When the key holds a value that is not a lock.
-pub fn is_held(data: &SlotSet<'_>, name: &[u8], token: i64) -> CommandResult<bool> {
+pub fn is_held(data: &LockedSlots<'_>, name: &[u8], token: i64) -> CommandResult<bool> {
     Ok(holder(data, name)?.is_some_and(|(_, holding)| holding == token))
 }
 
 /// The time at which a lock ends that is taken now. `words` are `PX milliseconds`.
-fn end_ms(data: &SlotSet<'_>, words: [&[u8]; 2], command: &'static str) -> CommandResult<u64> {
+fn end_ms(data: &LockedSlots<'_>, words: [&[u8]; 2], command: &'static str) -> CommandResult<u64> {
     if !is(words[0], "PX") {
         return Err(CommandError::Syntax);
     }

@@ -14,7 +14,7 @@ use fastrand::Rng;
 use holdfast_ids::{DatabaseId, Lsn, ShardId, SlotId};
 use holdfast_storage::log::{FsyncPolicy, Log, LogConfig, RecordView, VisitError};
 use holdfast_storage::mutation::{DeleteReason, Mutation};
-use holdfast_storage::slots::{Lookups, Scratch, SlotSet, Slots};
+use holdfast_storage::slots::{LockedSlots, Lookups, Scratch, Slots};
 use tempfile::TempDir;
 
 pub use compare::{compare_exchanged, compare_random, compare_script};
@@ -242,7 +242,7 @@ fn call_handler(id: CommandId, context: &mut DataContext<'_, '_>) -> CommandResu
 }
 
 /// Deletes the expired keys of a command, as the server does before each command. Returns whether anything has changed so far.
-fn delete_expired<'a>(data: &mut SlotSet<'_>, keys: impl Iterator<Item = &'a [u8]>) -> bool {
+fn delete_expired<'a>(data: &mut LockedSlots<'_>, keys: impl Iterator<Item = &'a [u8]>) -> bool {
     for key in keys {
         if data.keyspace(key).is_expired(key, data.now_ms()) {
             data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Expired });

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use holdfast_storage::log::LogHealth;
-use holdfast_storage::slots::{Scratch, SlotSet};
+use holdfast_storage::slots::{LockedSlots, Scratch};
 use tokio::sync::watch::Receiver;
 
 use super::notify::{after_commit, note_for_caches, witness_execution};
@@ -296,7 +296,7 @@ fn queue_client(
         &'static CommandSpec,
         Arguments<'_>,
     ),
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     roles: Option<Receiver<()>>,
 ) -> CommandResult<BlockedRequest> {
     let position = match session.queue_position.take() {
@@ -347,7 +347,11 @@ fn call_own_handler(
 
 /// Checks a request of another node, which asks for parts of a partitioned sorted set.
 #[cold]
-fn check_parts(data: &SlotSet<'_>, spec: &'static CommandSpec, arguments: Arguments<'_>) -> CommandResult {
+fn check_parts(
+    data: &LockedSlots<'_>,
+    spec: &'static CommandSpec,
+    arguments: Arguments<'_>,
+) -> CommandResult {
     if data.has_arriving() {
         // A command for this slot alone would have waited.
         return Err(CommandError::TryAgain);

@@ -1,6 +1,6 @@
 //! What a node may serve as master, as replica, and while it is neither for sure.
 
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 
 use crate::command_table::errors::{CommandError, CommandResult};
 use crate::node::Node;
@@ -37,7 +37,7 @@ pub(super) fn check_may_list_keys(node: &Node, reads: Reads) -> CommandResult {
 pub(super) fn must_wait_for_role(
     node: &Node,
     session: &Session,
-    data: &SlotSet<'_>,
+    data: &LockedSlots<'_>,
     writes: bool,
     reads: Reads,
 ) -> bool {
@@ -59,7 +59,7 @@ pub(super) fn must_wait_for_role(
 /// so when this node's lease ended before the read did, at `read_by_ns`. A change needs no lease, because it is not
 /// acknowledged once its epoch is over. The read is tried again, and refused when the lease does not come back.
 #[inline]
-pub(super) fn read_without_lease(node: &Node, data: &SlotSet<'_>, read_by_ns: u64) -> bool {
+pub(super) fn read_without_lease(node: &Node, data: &LockedSlots<'_>, read_by_ns: u64) -> bool {
     let Some(cluster) = &node.cluster else { return false };
     // Where commands may not change the slots, this node reads as a replica.
     let reads_as_master = data.may_change() && !data.has_changes();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use holdfast_ids::{Lsn, SlotId};
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use smallvec::SmallVec;
 
 use super::admission::check_queued;
@@ -162,7 +162,7 @@ fn watch(
     Ok(Outcome::Done)
 }
 
-fn commit(data: SlotSet<'_>) -> CommandResult<Lsn> {
+fn commit(data: LockedSlots<'_>) -> CommandResult<Lsn> {
     data.commit().map_err(|error| CommandError::misconf(&error))
 }
 
@@ -389,7 +389,7 @@ fn check_queue(
 }
 
 /// Whether a watched key was changed, or has expired. Its slot is locked.
-fn has_watched_key_changed(session: &Session, data: &mut SlotSet<'_>) -> bool {
+fn has_watched_key_changed(session: &Session, data: &mut LockedSlots<'_>) -> bool {
     let mut has_changed = session.watching.flag.load(Ordering::Acquire);
     let now_ms = data.now_ms();
     for (database, key) in &session.watching.keys {

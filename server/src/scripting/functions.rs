@@ -7,7 +7,7 @@ use holdfast_cluster::view::Owner;
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use holdfast_storage::is_note;
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
-use holdfast_storage::slots::{Scratch, SlotSet};
+use holdfast_storage::slots::{LockedSlots, Scratch};
 use holdfast_storage::types::ValueRef;
 
 use super::limited_run::run_limited;
@@ -90,7 +90,7 @@ fn read(node: &Node, code: Arc<[u8]>, slot: SlotId) -> CommandResult<Library> {
 }
 
 /// Makes the reply, which shows libraries, wait until these are safe.
-fn show(node: &Node, data: &SlotSet<'_>, loaded: &LibrarySet) {
+fn show(node: &Node, data: &LockedSlots<'_>, loaded: &LibrarySet) {
     // The log may have been replaced by a shorter one since the libraries were read.
     data.note_shown_lsn(loaded.lsn.min(node.store.log().end().lsn));
 }
@@ -310,7 +310,7 @@ impl<'l> Changes<'l> {
     }
 
     /// Writes the changes as one group of the log.
-    fn apply(self, node: &Node, data: &SlotSet<'_>) -> Result<(), Refusal> {
+    fn apply(self, node: &Node, data: &LockedSlots<'_>) -> Result<(), Refusal> {
         if data.ids().next().is_some() {
             return Err(CommandError::NotInTransaction.into());
         }

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use holdfast_ids::SlotId;
-use holdfast_storage::slots::{NotHeld, SlotSet};
+use holdfast_storage::slots::{LockedSlots, NotHeld};
 
 use crate::command_table::errors::CommandError;
 use crate::command_table::{CommandId, CommandSpec, Flag, RowNumber, keys, resolve};
@@ -45,7 +45,7 @@ pub struct Permissions {
 pub struct RedisCalls<'r, 'c, 's> {
     node: &'r Arc<Node>,
     session: &'r mut Session,
-    data: &'r mut SlotSet<'s>,
+    data: &'r mut LockedSlots<'s>,
     rng: &'r mut fastrand::Rng,
     config: &'r Config,
     /// The running script. Its time limit and SCRIPT KILL end it through this.

@@ -19,5 +19,5 @@ pub mod cause;
 pub use cause::Cause;
 pub use database::{DATABASE_COUNT_MAX, DatabaseId};
 pub use identity::{BootId, ClusterId, Incarnation, NodeId, ParseIdError, ShardId, Zone};
-pub use position::{Epoch, LogPoint, Lsn, SlotSequence};
+pub use position::{CommitLimit, Epoch, LogPoint, Lsn, SlotSequence};
 pub use slot::{SLOT_COUNT, SlotId, SlotRange};

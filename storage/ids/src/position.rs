@@ -76,6 +76,29 @@ impl fmt::Display for LogPoint {
     }
 }
 
+/// Which records count as committed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CommitLimit {
+    /// No record, because another node may be the master.
+    Nothing,
+    /// Records that are written here and that all other members of the in-sync set have.
+    Written {
+        /// LSN up to which all others have the log; the highest LSN when there are no others.
+        others: Lsn,
+    },
+    /// Records that are durable here and that all other members of the in-sync set have.
+    Durable {
+        /// LSN up to which all others have the log; the highest LSN when there are no others.
+        others: Lsn,
+    },
+}
+
+impl Default for CommitLimit {
+    fn default() -> Self {
+        Self::Written { others: Lsn(u64::MAX) }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

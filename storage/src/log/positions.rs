@@ -1,7 +1,7 @@
 //! How far the log is written, durable and committed. Any thread can read these positions, which are plain atomics. Code that waits for
 //! a position subscribes, and reads the position again when it is woken.
 
-use holdfast_ids::Lsn;
+use holdfast_ids::{CommitLimit, Lsn};
 
 use crate::platform::sabotage::{self, Switch};
 use crate::platform::sync::{AtomicU64, AtomicUsize, Ordering, RwLock};
@@ -16,29 +16,6 @@ pub enum AckLevel {
     Durable,
     /// The record is in the logs of all members of the in-sync set.
     Committed,
-}
-
-/// Which records count as committed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CommitLimit {
-    /// No record, because another node may be the master.
-    Nothing,
-    /// Records that are written here and that all other members of the in-sync set have.
-    Written {
-        /// LSN up to which all others have the log; the highest LSN when there are no others.
-        others: Lsn,
-    },
-    /// Records that are durable here and that all other members of the in-sync set have.
-    Durable {
-        /// LSN up to which all others have the log; the highest LSN when there are no others.
-        others: Lsn,
-    },
-}
-
-impl Default for CommitLimit {
-    fn default() -> Self {
-        Self::Written { others: Lsn(u64::MAX) }
-    }
 }
 
 type Subscriber = Box<dyn Fn() + Send + Sync>;

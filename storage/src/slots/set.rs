@@ -1,4 +1,4 @@
-//! [`SlotSet`]: the locked slots of one command, through which it reads and changes them.
+//! [`LockedSlots`]: the locked slots of one command, through which it reads and changes them.
 
 /// Whether the log's disk has space for a change.
 mod room;
@@ -73,10 +73,10 @@ impl<'a> Held<'a> {
 }
 
 /// The locked slots of one command, transaction or script. Reads see the state as of `now_ms`: keys that have expired
-/// by then are hidden. Mutations are applied at once; [`SlotSet::commit`] logs them, all or nothing.
+/// by then are hidden. Mutations are applied at once; [`LockedSlots::commit`] logs them, all or nothing.
 ///
 /// Every request makes one and moves it. So it has no field that takes work to create or to drop, except for the locks.
-pub struct SlotSet<'a> {
+pub struct LockedSlots<'a> {
     slots: &'a Slots,
     log: &'a Log,
     pub(super) held: SmallVec<[Held<'a>; 1]>,
@@ -101,7 +101,7 @@ pub struct SlotSet<'a> {
 }
 
 // Up to this size it is moved without a call of `memcpy`.
-const _: () = assert!(size_of::<SlotSet<'static>>() <= 128);
+const _: () = assert!(size_of::<LockedSlots<'static>>() <= 128);
 
 /// Held by a command that locks several slots. Commands lock their slots in ascending order, so that two of them cannot
 /// block each other. A script locks slots in any order while it runs, so no other command may hold one slot and wait
@@ -113,7 +113,7 @@ enum MultiSlotLock<'a> {
     Exclusive(#[allow(dead_code, reason = "held")] RwLockWriteGuard<'a, ()>),
 }
 
-/// Why a command does not hold a slot ([`SlotSet::hold_if`]).
+/// Why a command does not hold a slot ([`LockedSlots::hold_if`]).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NotHeld {
     /// This node does not serve it.
@@ -140,13 +140,13 @@ impl Slots {
         now_ms: u64,
         log: &'a Log,
         scratch: &'a mut Scratch,
-    ) -> SlotSet<'a> {
+    ) -> LockedSlots<'a> {
         let multi_slot_lock = if ids.len() > 1 {
             MultiSlotLock::Shared(self.multi_slot_lock.read())
         } else {
             MultiSlotLock::None
         };
-        SlotSet::lock(self, multi_slot_lock, ids, now_ms, log, scratch)
+        LockedSlots::lock(self, multi_slot_lock, ids, now_ms, log, scratch)
     }
 
     /// Locks a slot for the code that moves it between shards, which may change the slot during its move.
@@ -156,13 +156,13 @@ impl Slots {
         now_ms: u64,
         log: &'a Log,
         scratch: &'a mut Scratch,
-    ) -> SlotSet<'a> {
-        let mut set = SlotSet::lock(self, MultiSlotLock::None, &[id], now_ms, log, scratch);
+    ) -> LockedSlots<'a> {
+        let mut set = LockedSlots::lock(self, MultiSlotLock::None, &[id], now_ms, log, scratch);
         set.allow_changes_while_moving();
         set
     }
 
-    /// As [`Self::lock`], for a script, which may lock more slots while it runs ([`SlotSet::hold`]). Meanwhile no other
+    /// As [`Self::lock`], for a script, which may lock more slots while it runs ([`LockedSlots::hold`]). Meanwhile no other
     /// command holds more than one slot.
     pub fn lock_for_script<'a>(
         &'a self,
@@ -170,12 +170,19 @@ impl Slots {
         now_ms: u64,
         log: &'a Log,
         scratch: &'a mut Scratch,
-    ) -> SlotSet<'a> {
-        SlotSet::lock(self, MultiSlotLock::Exclusive(self.multi_slot_lock.write()), ids, now_ms, log, scratch)
+    ) -> LockedSlots<'a> {
+        LockedSlots::lock(
+            self,
+            MultiSlotLock::Exclusive(self.multi_slot_lock.write()),
+            ids,
+            now_ms,
+            log,
+            scratch,
+        )
     }
 }
 
-impl<'a> SlotSet<'a> {
+impl<'a> LockedSlots<'a> {
     /// See [`Slots::lock`].
     fn lock(
         slots: &'a Slots,
@@ -221,7 +228,7 @@ impl<'a> SlotSet<'a> {
     }
 }
 
-impl SlotSet<'_> {
+impl LockedSlots<'_> {
     /// A command begins. The subscriber attributes the changes that follow to it. If the log's disk has no space for them, they are refused
     /// ([`Self::take_refusal`]).
     #[inline]
@@ -469,7 +476,7 @@ impl SlotSet<'_> {
     }
 }
 
-impl Drop for SlotSet<'_> {
+impl Drop for LockedSlots<'_> {
     fn drop(&mut self) {
         debug_assert!(
             !self.has_changes || std::thread::panicking(),

@@ -18,7 +18,7 @@ pub(super) struct Uncommitted {
     pub(super) record_bytes: usize,
     /// For this many bytes of records there is space.
     pub(super) room_bytes: usize,
-    /// By how many bytes the data have grown, as of the last `SlotSet::count_memory`.
+    /// By how many bytes the data have grown, as of the last `LockedSlots::count_memory`.
     pub(super) grown_bytes: i64,
 }
 

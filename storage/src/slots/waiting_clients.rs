@@ -2,13 +2,13 @@
 
 use holdfast_ids::DatabaseId;
 
-use super::set::SlotSet;
+use super::set::LockedSlots;
 use crate::watch::{QueuedClientRef, WatchFlag};
 
 /// Number of changed keys for which a worker keeps memory from one command to the next.
 const KEPT_KEYS: usize = 64;
 
-impl SlotSet<'_> {
+impl LockedSlots<'_> {
     /// From now on a change of `key` sets `flag`.
     pub fn watch(&mut self, key: &[u8], flag: &WatchFlag) {
         let position = self.position_of_key(key);

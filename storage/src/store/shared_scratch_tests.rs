@@ -8,7 +8,7 @@ use holdfast_ids::{DatabaseId, SlotId};
 use super::{Store, StoreConfig};
 use crate::log::{FsyncPolicy, LogConfig};
 use crate::mutation::{Expiry, Mutation};
-use crate::slots::{MoveState, NotHeld, Scratch, SlotSet};
+use crate::slots::{LockedSlots, MoveState, NotHeld, Scratch};
 use crate::watch::{QueuedClient, QueuedClientRef};
 
 fn open(path: &Path) -> Arc<Store> {
@@ -17,7 +17,7 @@ fn open(path: &Path) -> Arc<Store> {
     Store::open(path, config).unwrap().0
 }
 
-fn set(slots: &mut SlotSet<'_>, key: &str) {
+fn set(slots: &mut LockedSlots<'_>, key: &str) {
     let (key, value) = (key.as_bytes().into(), b"value".as_slice().into());
     slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
 }

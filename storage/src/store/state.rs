@@ -17,7 +17,7 @@ use crate::platform::files;
 use crate::platform::locks::LongMutex;
 use crate::repair::scrub::{Scrub, ScrubStats};
 use crate::set_aside_limit;
-use crate::slots::{Scratch, SlotSet, Slots};
+use crate::slots::{LockedSlots, Scratch, Slots};
 
 /// Settings of a store.
 #[derive(Clone, Debug)]
@@ -141,17 +141,17 @@ impl Store {
     }
 
     /// Locks slots for one command. `ids` must be ascending, without duplicates.
-    pub fn lock<'a>(&'a self, ids: &[SlotId], now_ms: u64, scratch: &'a mut Scratch) -> SlotSet<'a> {
+    pub fn lock<'a>(&'a self, ids: &[SlotId], now_ms: u64, scratch: &'a mut Scratch) -> LockedSlots<'a> {
         self.slots.lock(ids, now_ms, &self.log, scratch)
     }
 
-    /// Locks slots for a script, which may lock more slots while it runs ([`SlotSet::hold`]).
+    /// Locks slots for a script, which may lock more slots while it runs ([`LockedSlots::hold`]).
     pub fn lock_for_script<'a>(
         &'a self,
         ids: &[SlotId],
         now_ms: u64,
         scratch: &'a mut Scratch,
-    ) -> SlotSet<'a> {
+    ) -> LockedSlots<'a> {
         self.slots.lock_for_script(ids, now_ms, &self.log, scratch)
     }
 
@@ -161,7 +161,7 @@ impl Store {
         id: SlotId,
         now_ms: u64,
         scratch: &'a mut Scratch,
-    ) -> SlotSet<'a> {
+    ) -> LockedSlots<'a> {
         self.slots.lock_moving(id, now_ms, &self.log, scratch)
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use holdfast_ids::{DatabaseId, Epoch, Lsn, ShardId, SlotId, SlotSequence};
+use holdfast_ids::{CommitLimit, DatabaseId, Epoch, Lsn, ShardId, SlotId, SlotSequence};
 
 use super::checkpoint_source::Source;
 use super::*;
@@ -15,7 +15,7 @@ use crate::checkpoint::pass::{PassError, SlotSource};
 use crate::checkpoint::receive::ImageReceiver;
 use crate::data_dir::DataDir;
 use crate::log::tests::record_of;
-use crate::log::{AppendError, CommitLimit, FsyncPolicy, LogConfig};
+use crate::log::{AppendError, FsyncPolicy, LogConfig};
 use crate::mutation::{DeleteReason, Expiry, Mutation, SmallList};
 use crate::platform::files::faults::{self, Operation};
 use crate::slots::{MoveState, Refusal, Scratch, Slot, Slots};

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_ids::Lsn;
-use holdfast_storage::log::{CommitLimit, FsyncPolicy, LogConfig};
+use holdfast_ids::{CommitLimit, Lsn};
+use holdfast_storage::log::{FsyncPolicy, LogConfig};
 use holdfast_storage::platform::simulation::disk::{self, Disk, Faults};
 use holdfast_storage::platform::simulation::{InstalledWorld, World, install};
 use holdfast_storage::store::{Store, StoreConfig};

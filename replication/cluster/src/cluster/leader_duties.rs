@@ -13,7 +13,7 @@ use crate::events::Event;
 use crate::in_sync::WriteAck;
 use crate::interface::{Destination, Outputs};
 use crate::lease::VoterChange;
-use crate::message::{Body, Header, Positions};
+use crate::message::{Body, Header, LogReport};
 use crate::node_table::Peer;
 use crate::promotion::{Decision, Election, MemberState, Rules};
 use crate::rebalance::Rebalance;
@@ -130,7 +130,7 @@ impl Cluster {
 
     /// Whether a node is under no suspicion and can write its log.
     fn is_healthy(&self, now_ms: u64, node: NodeId) -> bool {
-        let can_write = |at: Option<Positions>| at.is_none_or(|at| at.can_write);
+        let can_write = |at: Option<LogReport>| at.is_none_or(|at| at.can_write);
         if node == self.me {
             return can_write(self.positions);
         }
@@ -286,7 +286,7 @@ impl Cluster {
             no_failover,
             positions: header.and_then(|header| header.positions).map(|at| {
                 let has = |lacks: fn(&Peer) -> bool| !self.settings.compares_logs || !peer.is_some_and(lacks);
-                Positions {
+                LogReport {
                     trusted: at.trusted && has(|peer| peer.lacks.is_some()),
                     whole: at.whole && has(|peer| peer.lacks_synced.is_some()),
                     ..at

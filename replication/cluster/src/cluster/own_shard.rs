@@ -11,13 +11,13 @@ use crate::handover::{
 };
 use crate::in_sync::WriteAck;
 use crate::interface::{Destination, Failover, Outputs};
-use crate::message::Positions;
+use crate::message::LogReport;
 use crate::shard_register::Pending;
 use crate::view::Health;
 use holdfast_ids::NodeId;
 
 impl Cluster {
-    pub(super) fn on_positions(&mut self, now_ms: u64, positions: Positions, out: &mut Outputs) {
+    pub(super) fn on_positions(&mut self, now_ms: u64, positions: LogReport, out: &mut Outputs) {
         let before = self.positions.replace(positions).filter(|before| before.shard == positions.shard);
         self.was_member |= self.is_in_shard_of_its_data();
         self.hand_over_if_log_fails(now_ms, out);
@@ -27,7 +27,7 @@ impl Cluster {
         // Two reports are news: that this node has stopped serving, and later that its whole log is on its disk. A member that will
         // be alone in sync does not win before the second one.
         let progress =
-            |at: Positions| (at.fence >= epoch, at.fence >= epoch && at.durable_lsn >= at.written.lsn);
+            |at: LogReport| (at.fence >= epoch, at.fence >= epoch && at.durable_lsn >= at.written.lsn);
         let is_news =
             positions.shard == shard && before.map(progress).unwrap_or_default() < progress(positions);
         if is_news {
@@ -103,7 +103,7 @@ impl Cluster {
             false => self.table.get(node)?.header.as_ref()?.positions,
         };
         let is_alive = |node: NodeId| node == self.me || self.table.health(node) != Health::Failed;
-        let has_lost = |at: Positions| at.shard == shard && (!at.whole || !at.trusted);
+        let has_lost = |at: LogReport| at.shard == shard && (!at.whole || !at.trusted);
         let may_have_all = |node: &&NodeId| is_alive(**node) && !positions(**node).is_some_and(has_lost);
         let members = self.addresses(register.in_sync.iter().filter(may_have_all));
         if !members.is_empty() {
@@ -134,7 +134,7 @@ impl Cluster {
     }
 
     /// The positions that `node` last reported; `None` when it is suspected or was not heard lately.
-    fn positions_if_healthy(&self, now_ms: u64, node: NodeId) -> Option<Positions> {
+    fn positions_if_healthy(&self, now_ms: u64, node: NodeId) -> Option<LogReport> {
         let timeout_ms = self.node_timeout_ms();
         let peer = self.table.get(node)?;
         let is_healthy = peer.health() == Health::Fine && peer.heard_within(now_ms, timeout_ms);
@@ -143,7 +143,7 @@ impl Cluster {
 
     /// The positions of a member that may have everything this node acknowledged. Under `write-ack local` the in-sync set is not
     /// kept up to date, so the member must have everything that is written here.
-    fn positions_of_successor(&self, now_ms: u64, node: NodeId) -> Option<Positions> {
+    fn positions_of_successor(&self, now_ms: u64, node: NodeId) -> Option<LogReport> {
         let written = self.positions.map(|at| at.written);
         let is_kept = self.settings.write_ack == WriteAck::InSync;
         self.positions_if_healthy(now_ms, node).filter(|at| is_kept || Some(at.written) >= written)
@@ -203,7 +203,7 @@ impl Cluster {
     /// This node's positions as it reports them to others. Of the time for which the stream has been down, only the part before the
     /// master fell silent counts. So a long election makes no replica too stale to win it. A node that most voters do not answer would get
     /// no lease, so it is as useless as a master as one that cannot write.
-    pub(super) fn my_positions(&self, now_ms: u64) -> Option<Positions> {
+    pub(super) fn my_positions(&self, now_ms: u64) -> Option<LogReport> {
         let mut positions = self.positions?;
         positions.can_write &= !self.is_cut_off(now_ms);
         let master = self.registry.shard_of(self.me).map(|(_, register)| register.master);

@@ -222,19 +222,19 @@ fn positions_under_a_new_fence_are_reported_to_the_leader_and_the_voters_at_once
     let out = c.step(1002, Input::Registry(Arc::new(registry.clone())));
     assert!(out.events.contains(&Event::Fence { shard, epoch }));
     assert!(c.step(1003, Input::Registry(Arc::new(registry))).events.is_empty(), "told once");
-    let at = |fence| Positions {
+    let at = |fence| LogReport {
         shard,
         fence,
         written: LogPoint { epoch: Epoch(0), lsn: Lsn(7) },
         whole: true,
         trusted: true,
-        ..Positions::default()
+        ..LogReport::default()
     };
-    assert!(c.step(1004, Input::Positions(at(Epoch(0)))).send.is_empty(), "not fenced yet");
-    let out = c.step(1005, Input::Positions(at(epoch)));
+    assert!(c.step(1004, Input::Log(at(Epoch(0)))).send.is_empty(), "not fenced yet");
+    let out = c.step(1005, Input::Log(at(epoch)));
     assert_eq!(sent_to(&out, MessageKind::Ping), [1, 2, 3, 4, 5].map(node_id));
     assert!(out.send.iter().all(|send| send.message.header.positions == Some(at(epoch))));
-    assert!(c.step(1006, Input::Positions(at(epoch))).send.is_empty(), "told once");
+    assert!(c.step(1006, Input::Log(at(epoch))).send.is_empty(), "told once");
 }
 
 #[test]

@@ -167,7 +167,7 @@ impl World {
                 (now_ms - node.stream_up_ms).saturating_sub(STREAM_MS)
             }
         };
-        node.positions = Positions {
+        node.positions = LogReport {
             shard,
             fence: node.fence,
             written: node.log,
@@ -179,6 +179,6 @@ impl World {
             can_write: !node.disk_is_full,
         };
         let positions = node.positions;
-        self.feed(id, Input::Positions(positions));
+        self.feed(id, Input::Log(positions));
     }
 }

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_cluster::in_sync::{Ack, CommitRule, Follower, SetChange, WriteAck};
-use holdfast_cluster::message::Positions;
+use holdfast_cluster::in_sync::{Ack, Follower, SetChange, WriteAck};
+use holdfast_cluster::in_sync_keeper::{CommitTerms, InSyncKeeper};
+use holdfast_cluster::message::LogReport;
 use holdfast_cluster::promotion::{Decision, Election, MemberState, Rules};
-use holdfast_cluster::set_keeper::{CommitTerms, SetKeeper};
 use holdfast_cluster::shard_register::{self, ShardRegister};
 use holdfast_cluster::{Expected, Health, Refusal};
-use holdfast_ids::{Epoch, Incarnation, LogPoint, Lsn, NodeId, ShardId};
+use holdfast_ids::{CommitLimit, Epoch, Incarnation, LogPoint, Lsn, NodeId, ShardId};
 
 use crate::state::{
     MEMBERS_MAX, MasterState, Node, Pending, Proposal, Register, ReportedPositions, Set, State, bit,
@@ -110,8 +110,8 @@ pub fn change_register(
 }
 
 impl MasterState {
-    fn keeper(&self) -> SetKeeper {
-        SetKeeper {
+    fn keeper(&self) -> InSyncKeeper {
+        InSyncKeeper {
             in_sync: ids(self.in_sync),
             generation: if self.is_current { NOW } else { BEFORE },
             joining: ids(self.joining),
@@ -122,7 +122,7 @@ impl MasterState {
         }
     }
 
-    fn keep(&mut self, keeper: &SetKeeper) {
+    fn keep(&mut self, keeper: &InSyncKeeper) {
         (self.in_sync, self.joining) = (set(&keeper.in_sync), set(&keeper.joining));
         (self.may_be_alone, self.is_current) = (keeper.may_be_alone, keeper.generation == NOW);
         (self.is_local, self.may_be_local) = (keeper.write_ack == WriteAck::Local, keeper.may_be_local);
@@ -154,9 +154,10 @@ impl MasterState {
             let lsn = Lsn(self.acked[usize::from(node.0[0])].into());
             Ack { written_lsn: lsn, durable_lsn: lsn }
         };
-        let (others, own) = match self.keeper().commit_rule(&terms, acked) {
-            CommitRule::Written { others } => (others, node.log.len()),
-            CommitRule::Durable { others } => (others, node.disk),
+        let (others, own) = match self.keeper().commit_limit(&terms, acked) {
+            CommitLimit::Nothing => unreachable!("the keeper is that of a master"),
+            CommitLimit::Written { others } => (others, node.log.len()),
+            CommitLimit::Durable { others } => (others, node.disk),
         };
         others.0.min(own.into()) as u8
     }
@@ -232,8 +233,8 @@ pub fn decide(
     })
 }
 
-fn positions(reported: &ReportedPositions, fence: u8) -> Positions {
-    Positions {
+fn positions(reported: &ReportedPositions, fence: u8) -> LogReport {
+    LogReport {
         shard: SHARD,
         fence: Epoch(fence.into()),
         written: LogPoint { epoch: Epoch(reported.epoch.into()), lsn: Lsn(reported.len.into()) },

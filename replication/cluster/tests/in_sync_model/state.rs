@@ -1,4 +1,4 @@
-//! The state of one shard in the model. It is small, so that millions of states fit into memory. Positions count records;
+//! The state of one shard in the model. It is small, so that millions of states fit into memory. LogReport count records;
 //! members are numbers.
 
 /// The most members that a shard can have.
@@ -115,7 +115,7 @@ pub struct MasterState {
     pub has_lease: bool,
     /// It holds writes for the handover at this epoch.
     pub held: u8,
-    /// From here on the state of its `SetKeeper`: first the in-sync set.
+    /// From here on the state of its `InSyncKeeper`: first the in-sync set.
     pub in_sync: Set,
     /// The register has not changed since this master last read it.
     pub is_current: bool,

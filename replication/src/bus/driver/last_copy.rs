@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use holdfast_cluster::registry::Registry;
-use holdfast_cluster::{Positions, ShardRegister};
+use holdfast_cluster::{LogReport, ShardRegister};
 use holdfast_ids::NodeId;
 use tokio::sync::watch;
 
@@ -36,7 +36,7 @@ fn register_of_copy(registry: &Registry, node: NodeId) -> Option<&ShardRegister>
 
 /// Whether a member has reported under the shard's present epoch that it has all data. When a master starts again, a new epoch begins. Its log may
 /// have lost its end in the restart. Then it does not lead, and an election finds the member that has more.
-fn has_everything(reported: Option<Positions>, register: &ShardRegister) -> bool {
+fn has_everything(reported: Option<LogReport>, register: &ShardRegister) -> bool {
     reported.is_some_and(|at| at.whole && at.trusted && at.fence >= register.epoch)
 }
 
@@ -124,7 +124,7 @@ mod tests {
         let mut register = ShardRegister::new(node(1), Incarnation(1), Epoch(4));
         register.replicas.insert(node(2));
         let report = |fence, trusted| {
-            Some(Positions { fence: Epoch(fence), whole: true, trusted, ..Positions::default() })
+            Some(LogReport { fence: Epoch(fence), whole: true, trusted, ..LogReport::default() })
         };
         assert!(has_everything(report(4, true), &register));
         assert!(!has_everything(None, &register), "nothing is known of it");

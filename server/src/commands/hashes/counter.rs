@@ -3,7 +3,7 @@
 use holdfast_storage::long_double::LongDouble;
 use holdfast_storage::mutation::{Mutation, SmallList};
 use holdfast_storage::number::parse_i64;
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
 
 use super::expired_fields::delete_expired_of;
@@ -12,7 +12,7 @@ use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
 
 /// Sets the field. It keeps its expiry time.
-fn store(data: &mut SlotSet<'_>, key: &[u8], field: &[u8], value: &[u8]) {
+fn store(data: &mut LockedSlots<'_>, key: &[u8], field: &[u8], value: &[u8]) {
     let hash = data.keyspace(key).peek(key, data.now_ms());
     let hash =
         hash.and_then(|value| if let ValueRef::Hash(hash) = value { hash.at(data.now_ms()) } else { None });

@@ -1,11 +1,11 @@
 //! Fields that have expired. They are deleted when a command changes them, or when a client watches their key.
 
 use holdfast_storage::mutation::{DeleteReason, Mutation};
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
 
 /// Whether the hash has fields that have expired and are not deleted yet.
-pub fn has_expired_fields(data: &SlotSet<'_>, key: &[u8]) -> bool {
+pub fn has_expired_fields(data: &LockedSlots<'_>, key: &[u8]) -> bool {
     let now_ms = data.now_ms();
     match data.keyspace(key).peek(key, now_ms) {
         Some(ValueRef::Hash(hash)) => hash.next_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms),
@@ -14,7 +14,7 @@ pub fn has_expired_fields(data: &SlotSet<'_>, key: &[u8]) -> bool {
 }
 
 /// Deletes fields that have expired, a thousand at most. WATCH calls it, so that only fields that expire later count as a change.
-pub fn delete_some_expired_fields(data: &mut SlotSet<'_>, key: &[u8]) {
+pub fn delete_some_expired_fields(data: &mut LockedSlots<'_>, key: &[u8]) {
     const AT_ONCE_MAX: usize = 1000;
     let now_ms = data.now_ms();
     let Some(ValueRef::Hash(hash)) = data.keyspace(key).peek(key, now_ms) else { return };
@@ -26,7 +26,7 @@ pub fn delete_some_expired_fields(data: &mut SlotSet<'_>, key: &[u8]) {
 }
 
 /// Deletes those of these fields that have expired. A command that writes them must treat them as missing.
-pub fn delete_expired_of<'f>(data: &mut SlotSet<'_>, key: &[u8], fields: impl Iterator<Item = &'f [u8]>) {
+pub fn delete_expired_of<'f>(data: &mut LockedSlots<'_>, key: &[u8], fields: impl Iterator<Item = &'f [u8]>) {
     let now_ms = data.now_ms();
     let Some(ValueRef::Hash(hash)) = data.keyspace(key).peek(key, now_ms) else { return };
     if hash.next_expiry_ms().is_none_or(|at_ms| at_ms > now_ms) {
@@ -46,7 +46,7 @@ pub fn delete_expired_of<'f>(data: &mut SlotSet<'_>, key: &[u8], fields: impl It
 }
 
 /// Deletes fields, because they have expired.
-pub fn expire_now(data: &mut SlotSet<'_>, key: &[u8], fields: &[&[u8]]) {
+pub fn expire_now(data: &mut LockedSlots<'_>, key: &[u8], fields: &[&[u8]]) {
     let fields = fields.iter().map(|&field| field.into()).collect();
     data.mutate(&Mutation::FieldsExpired { key: key.into(), fields });
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use foldhash::HashSet;
 use holdfast_storage::mutation::Mutation;
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::LiveHash;
 
 use super::expired_fields::{delete_expired_of, expire_now};
@@ -16,7 +16,7 @@ use crate::commands::keys::{Condition, round_to_seconds};
 use crate::commands::strings::options::{AllowedOptions, SetOptions};
 
 /// Sets the fields' expiry time. If that time has passed, deletes the fields.
-fn expire_at(data: &mut SlotSet<'_>, key: &[u8], fields: &[&[u8]], at_ms: u64) {
+fn expire_at(data: &mut LockedSlots<'_>, key: &[u8], fields: &[&[u8]], at_ms: u64) {
     if fields.is_empty() {
         return;
     }
@@ -27,7 +27,7 @@ fn expire_at(data: &mut SlotSet<'_>, key: &[u8], fields: &[&[u8]], at_ms: u64) {
     data.mutate(&Mutation::FieldsExpireAt { key: key.into(), at_ms, fields });
 }
 
-fn persist(data: &mut SlotSet<'_>, key: &[u8], fields: &[&[u8]]) {
+fn persist(data: &mut LockedSlots<'_>, key: &[u8], fields: &[&[u8]]) {
     let fields = fields.iter().map(|&field| field.into()).collect();
     data.mutate(&Mutation::FieldsExpireAt { key: key.into(), at_ms: 0, fields });
 }

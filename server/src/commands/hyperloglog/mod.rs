@@ -11,7 +11,7 @@ mod sketch;
 use std::ops::Range;
 
 use holdfast_storage::mutation::{Expiry, Mutation};
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::StringRef;
 
 use self::registers::{REGISTERS, Registers};
@@ -66,7 +66,7 @@ fn changed_ranges(before: &[u8], after: &[u8], gap: usize) -> Option<Vec<Range<u
 }
 
 /// Writes the whole value, or only these ranges of it.
-fn write(data: &mut SlotSet<'_>, key: &[u8], value: &[u8], ranges: Option<&[Range<usize>]>) {
+fn write(data: &mut LockedSlots<'_>, key: &[u8], value: &[u8], ranges: Option<&[Range<usize>]>) {
     let Some(ranges) = ranges else {
         data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry: Expiry::Keep });
         return;
@@ -105,7 +105,7 @@ pub fn pfcount(context: &mut DataContext<'_, '_>) -> CommandResult {
 }
 
 /// The highest rank of each register over all keys, and whether any of the sketches is dense.
-fn merged(data: &SlotSet<'_>, keys: &[&[u8]]) -> CommandResult<(Registers, bool)> {
+fn merged(data: &LockedSlots<'_>, keys: &[&[u8]]) -> CommandResult<(Registers, bool)> {
     let mut registers = [0; REGISTERS];
     let mut is_dense = false;
     for key in distinct(keys) {

@@ -2,7 +2,7 @@
 //! slots. The others hold none outside a transaction: each slot is locked only while it is read.
 
 use holdfast_ids::{SLOT_COUNT, SlotId};
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
 
 use crate::command_table::arguments::{OptionReader, cursor, is, within};
@@ -105,7 +105,7 @@ pub fn randomkey(context: &mut DataContext<'_, '_>) -> CommandResult {
 }
 
 /// A random key. All keys are equally likely. `None` when there are none, or when the chosen one has expired.
-fn random_key(data: &SlotSet<'_>, rng: &mut fastrand::Rng) -> Option<Box<[u8]>> {
+fn random_key(data: &LockedSlots<'_>, rng: &mut fastrand::Rng) -> Option<Box<[u8]>> {
     let now_ms = data.now_ms();
     let mut left = rng.u64(0..data.key_count().max(1));
     SlotId::all()
@@ -178,7 +178,7 @@ impl ScanPosition {
 
 /// Visits keys from `place` on until it has seen `count` of them. Returns the position at which to continue.
 fn walk(
-    data: &SlotSet<'_>,
+    data: &LockedSlots<'_>,
     mut position: ScanPosition,
     count: usize,
     mut visit: impl FnMut(&[u8], ValueRef<'_>, Option<u64>),

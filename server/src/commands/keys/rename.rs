@@ -1,7 +1,7 @@
 //! Commands that copy or move a value to another key or database: RENAME RENAMENX COPY MOVE.
 
 use holdfast_ids::DatabaseId;
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 
 use crate::command_table::arguments::{OptionReader, integer};
 use crate::command_table::errors::CommandError;
@@ -91,7 +91,7 @@ pub fn move_key(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-fn exists(data: &mut SlotSet<'_>, database: DatabaseId, key: &[u8]) -> bool {
+fn exists(data: &mut LockedSlots<'_>, database: DatabaseId, key: &[u8]) -> bool {
     let here = data.database();
     data.select(database);
     let exists = data.get(key).is_some();

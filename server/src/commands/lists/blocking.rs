@@ -1,7 +1,7 @@
 //! The blocking list commands: BLPOP BRPOP BLMPOP BLMOVE BRPOPLPUSH.
 
 use holdfast_storage::mutation::ListEnd;
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 
 use super::end::end_of;
 use super::remove::{pop_into_array, pop_one};
@@ -45,7 +45,7 @@ pub static BRPOPLPUSH: BlockingCommand = BlockingCommand {
 };
 
 fn pop(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     arguments: Arguments<'_>,
     only: Option<&[u8]>,
@@ -63,7 +63,7 @@ fn pop(
 }
 
 fn pop_many(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     arguments: Arguments<'_>,
     only: Option<&[u8]>,

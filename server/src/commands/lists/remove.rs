@@ -1,7 +1,7 @@
 //! Commands that remove elements: LPOP RPOP LMPOP LTRIM LREM.
 
 use holdfast_storage::mutation::{DeleteReason, ListEnd, Mutation};
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::{List, ValueRef};
 
 use super::end::end_of;
@@ -40,7 +40,7 @@ fn pop(context: &mut DataContext<'_, '_>, end: ListEnd) -> CommandResult {
 }
 
 /// Removes an element from an existing list and replies with it.
-pub fn pop_one(data: &mut SlotSet<'_>, reply: &mut ReplyWriter<'_>, key: &[u8], end: ListEnd) {
+pub fn pop_one(data: &mut LockedSlots<'_>, reply: &mut ReplyWriter<'_>, key: &[u8], end: ListEnd) {
     let list = data.keyspace(key).peek(key, data.now_ms());
     let Some(ValueRef::List(list)) = list else { unreachable!("the caller checked that the list exists") };
     let element = match end {
@@ -53,7 +53,7 @@ pub fn pop_one(data: &mut SlotSet<'_>, reply: &mut ReplyWriter<'_>, key: &[u8], 
 
 /// Removes up to `count` elements from an existing list and replies with them.
 pub fn pop_into_array(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     key: &[u8],
     end: ListEnd,

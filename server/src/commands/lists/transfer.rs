@@ -1,7 +1,7 @@
 //! Commands that move an element from one list to another: LMOVE RPOPLPUSH.
 
 use holdfast_storage::mutation::{ListEnd, Mutation, SmallList};
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 
 use super::end::end_of;
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
@@ -29,7 +29,7 @@ fn transfer_or_nothing(context: &mut DataContext<'_, '_>, from: ListEnd, to: Lis
 /// Moves an element from the list `arguments[1]` to the list `arguments[2]` and replies with it. Returns `false`, and
 /// writes no reply, when the source list is missing.
 pub fn transfer(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     arguments: Arguments<'_>,
     from: ListEnd,

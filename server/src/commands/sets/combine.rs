@@ -2,7 +2,7 @@
 
 use foldhash::{HashSet, HashSetExt};
 use holdfast_storage::mutation::{Bin, Mutation, SmallList};
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::Set;
 
 use super::in_others::in_others;
@@ -96,7 +96,7 @@ pub fn sintercard(context: &mut DataContext<'_, '_>) -> CommandResult {
 }
 
 /// The sets at `keys`. The type of every key is checked, whatever the other keys hold.
-fn sets<'d>(data: &'d SlotSet<'_>, keys: &[&[u8]]) -> CommandResult<Vec<Option<&'d Set>>> {
+fn sets<'d>(data: &'d LockedSlots<'_>, keys: &[&[u8]]) -> CommandResult<Vec<Option<&'d Set>>> {
     first_and_distinct(keys).into_iter().map(|key| data.set(key)).collect()
 }
 

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use holdfast_storage::mutation::{Bin, ListEnd, Mutation, SmallList};
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
 
 use super::order::sorted;
@@ -65,7 +65,7 @@ fn run(context: &mut DataContext<'_, '_>, may_store: bool) -> CommandResult {
 }
 
 /// The elements that remain after LIMIT, in the requested order.
-fn wanted(data: &mut SlotSet<'_>, key: &[u8], query: &mut SortQuery<'_>) -> CommandResult<Vec<Vec<u8>>> {
+fn wanted(data: &mut LockedSlots<'_>, key: &[u8], query: &mut SortQuery<'_>) -> CommandResult<Vec<Vec<u8>>> {
     let mut elements: Vec<Vec<u8>> = match data.get(key) {
         None => return Ok(Vec::new()),
         Some(ValueRef::Set(set)) => {

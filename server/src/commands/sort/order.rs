@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use holdfast_storage::number::parse_f64;
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 
 use super::query::SortQuery;
 use crate::command_table::errors::CommandError;
@@ -15,7 +15,7 @@ use crate::commands::context::CommandResult;
 /// # Errors
 /// When a weight is not a number.
 pub fn sorted(
-    data: &SlotSet<'_>,
+    data: &LockedSlots<'_>,
     elements: Vec<Vec<u8>>,
     query: &SortQuery<'_>,
 ) -> CommandResult<Vec<Vec<u8>>> {

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use holdfast_ids::SlotId;
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::StringRef;
 
 use crate::commands::context::TypedValues;
@@ -48,7 +48,7 @@ impl<'a> Pattern<'a> {
     }
 
     /// The value that the pattern finds for this element. The key's slot must be held already; see [`hold_slots`].
-    pub fn value<'d>(self, data: &'d SlotSet<'_>, element: &'d [u8]) -> Option<Cow<'d, [u8]>> {
+    pub fn value<'d>(self, data: &'d LockedSlots<'_>, element: &'d [u8]) -> Option<Cow<'d, [u8]>> {
         if self == Self::Element {
             return Some(element.into());
         }
@@ -73,7 +73,7 @@ pub fn may_read_other_keys(arguments: Arguments<'_>) -> bool {
 ///
 /// # Panics
 /// When the command's first slots were not locked with `Slots::lock_for_script`; see [`may_read_other_keys`].
-pub fn hold_slots(data: &mut SlotSet<'_>, patterns: &[Pattern<'_>], elements: &[Vec<u8>]) {
+pub fn hold_slots(data: &mut LockedSlots<'_>, patterns: &[Pattern<'_>], elements: &[Vec<u8>]) {
     let keys = patterns.iter().flat_map(|pattern| elements.iter().filter_map(|element| pattern.key(element)));
     let mut slots: Vec<SlotId> = keys.map(|key| SlotId::of_key(&key)).collect();
     slots.sort_unstable();

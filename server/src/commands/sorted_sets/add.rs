@@ -2,7 +2,7 @@
 
 use foldhash::{HashMap, HashMapExt};
 use holdfast_storage::mutation::{Bin, Mutation, SmallList};
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::SortedSet;
 
 use super::range::stored;
@@ -118,7 +118,7 @@ fn add(context: &mut DataContext<'_, '_>, increment: bool) -> CommandResult {
 /// # Errors
 /// WRONGTYPE, and when a sum is not a number.
 pub fn add_members(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     key: &[u8],
     options: &AddOptions,

@@ -2,7 +2,7 @@
 
 use foldhash::{HashMap, HashMapExt};
 use holdfast_storage::mutation::Bin;
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::{Set, SortedSet, ValueRef};
 
 use super::pairs;
@@ -207,7 +207,7 @@ struct CombineQuery<'s> {
 impl<'s> CombineQuery<'s> {
     /// Parses the arguments. `arguments[first]` is the number of keys.
     fn parse(
-        data: &'s SlotSet<'_>,
+        data: &'s LockedSlots<'_>,
         arguments: &[&[u8]],
         first: usize,
         allowed: Allowed,
@@ -344,7 +344,7 @@ impl<'s> CombineQuery<'s> {
     }
 }
 
-fn subject<'s>(data: &'s SlotSet<'_>, key: &[u8]) -> CommandResult<Subject<'s>> {
+fn subject<'s>(data: &'s LockedSlots<'_>, key: &[u8]) -> CommandResult<Subject<'s>> {
     match data.get(key) {
         None => Ok(Subject::Missing),
         Some(ValueRef::Set(set)) => Ok(Subject::Set(set)),

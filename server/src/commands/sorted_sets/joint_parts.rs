@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::SortedSet;
 
 use super::place::Place;
@@ -51,7 +51,7 @@ pub fn mark_indexes(share: usize, marks: usize) -> impl Iterator<Item = usize> {
 /// # Errors
 /// When an argument cannot be read, or a key has a value of another type.
 pub fn answer(
-    data: &SlotSet<'_>,
+    data: &LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     arguments: Arguments<'_>,
 ) -> CommandResult<bool> {
@@ -93,7 +93,7 @@ struct Sections<'s> {
 impl<'s> Sections<'s> {
     /// Finds the members between these places in the parts with these keys. A part without members has no key.
     fn new(
-        data: &'s SlotSet<'_>,
+        data: &'s LockedSlots<'_>,
         keys: &[&[u8]],
         (low, high): (&[u8], &[u8]),
         down: bool,

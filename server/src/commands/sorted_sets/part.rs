@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_storage::mutation::{DeleteReason, Mutation, SmallList};
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::SortedSet;
 
 use super::part_restore::{close, delete, fill};
@@ -133,7 +133,12 @@ fn nth(set: Option<&SortedSet>, reply: &mut ReplyWriter<'_>, ranks: &[&[u8]]) ->
 }
 
 /// TAKE key member score [member score …]: removes the members that still have these scores. Replies with 1 or 0 for each.
-fn take(data: &mut SlotSet<'_>, reply: &mut ReplyWriter<'_>, key: &[u8], members: &[&[u8]]) -> CommandResult {
+fn take(
+    data: &mut LockedSlots<'_>,
+    reply: &mut ReplyWriter<'_>,
+    key: &[u8],
+    members: &[&[u8]],
+) -> CommandResult {
     let set = data.sorted_set(key)?;
     let is_there = |pair: &[&[u8]]| {
         let score = split_score(pair[1]).map(|(score, _)| score);
@@ -153,7 +158,7 @@ fn take(data: &mut SlotSet<'_>, reply: &mut ReplyWriter<'_>, key: &[u8], members
 
 /// CREATE key database directory: gives a key of clients this directory, if the key does not exist. It may be repeated.
 fn create(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     key: &[u8],
     (database, member): (&[u8], &[u8]),
@@ -198,7 +203,7 @@ fn create(
 
 /// FIND key database: the directory of a key of clients; null if it has none.
 fn find(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     key: &[u8],
     database: &[u8],
@@ -215,7 +220,7 @@ fn find(
 /// else with 0; with a list if there are several. The reply is sent only when no failover can take this back. After a 1 no key can name the set
 /// again until the key that stands for it is deleted, which is done last (see `create`).
 fn ended(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     keys: &[&[u8]],
     databases: Databases,
@@ -230,7 +235,7 @@ fn ended(
 
 /// FORGET key [key …]: deletes those of these keys of a slot for whose sets ENDED replies with 1. A late request leaves a set that has come back.
 fn forget(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     keys: &[&[u8]],
     databases: Databases,
@@ -243,7 +248,7 @@ fn forget(
 }
 
 /// Whether the sets for which these keys of a slot stand have ended: no key of clients names them any more.
-fn have_ended(data: &mut SlotSet<'_>, keys: &[&[u8]], databases: Databases) -> CommandResult<Vec<bool>> {
+fn have_ended(data: &mut LockedSlots<'_>, keys: &[&[u8]], databases: Databases) -> CommandResult<Vec<bool>> {
     let ids = keys.iter().map(|key| SetId::of_set_key(key).ok_or(CommandError::Syntax));
     let ids = ids.collect::<CommandResult<Vec<SetId>>>()?;
     let named = named_among(data, SlotId::of_key(keys[0]), &ids.iter().copied().collect(), databases);
@@ -252,7 +257,7 @@ fn have_ended(data: &mut SlotSet<'_>, keys: &[&[u8]], databases: Databases) -> C
 
 /// Those of these sets that a key of clients in this slot names. All of them are found in one search through the slot.
 fn named_among(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     slot: SlotId,
     ids: &BTreeSet<SetId>,
     databases: Databases,
@@ -270,7 +275,7 @@ fn named_among(
 ///
 /// # Errors
 /// A text for clients, because they see it.
-pub fn check_open(data: &SlotSet<'_>, key: &[u8]) -> CommandResult {
+pub fn check_open(data: &LockedSlots<'_>, key: &[u8]) -> CommandResult {
     const NEVER: u64 = 0;
     let is_missing = |open_key: &[u8]| {
         !data.keyspace(key).contains(open_key, NEVER) && !sabotage::is_on(Switch::StaleDirectory)

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_storage::mutation::{Bin, DeleteReason, Mutation, SmallList};
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::{StringRef, ValueRef};
 
 use super::place::{score_to_bytes, split_score};
@@ -48,7 +48,7 @@ pub fn zparts(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// next cursor, 0 at the end; for each set the number of its database, its key, and its directory; for each part its key and its number of
 /// members.
 fn list(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     databases: Databases,
     first: u64,
@@ -104,7 +104,7 @@ fn list(
 }
 
 /// READ part rank count: members of a part from this rank on. Each follows its score, as HF.PART FILL takes them.
-fn read(data: &mut SlotSet<'_>, reply: &mut ReplyWriter<'_>, part: &[u8], (rank, count): (usize, usize)) {
+fn read(data: &mut LockedSlots<'_>, reply: &mut ReplyWriter<'_>, part: &[u8], (rank, count): (usize, usize)) {
     let selected = data.database();
     data.select(DatabaseId::PARTS);
     data.visit(SlotId::of_key(part), |keys| match keys.peek(part, NEVER) {
@@ -129,7 +129,7 @@ fn read(data: &mut SlotSet<'_>, reply: &mut ReplyWriter<'_>, part: &[u8], (rank,
 /// * `ADD score member [score member …]`
 /// * `OPEN count`: lets the part be used, if it has this many members.
 pub fn fill(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     open_key: &[u8],
     step: &[&[u8]],
@@ -186,7 +186,7 @@ pub fn fill(
 /// and the number is 0. Replies with 1 or 0. The node that asks may send this again when a connection breaks. If the first request runs then, too,
 /// perhaps much later, it takes nothing from a part that has come back from a backup.
 pub fn close(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     open_key: &[u8],
     opening: &[u8],
@@ -205,7 +205,7 @@ pub fn close(
 }
 
 /// Deletes those of these keys that exist.
-pub fn delete(data: &mut SlotSet<'_>, keys: &[&[u8]]) {
+pub fn delete(data: &mut LockedSlots<'_>, keys: &[&[u8]]) {
     for &key in keys {
         if data.peek(key).is_some() {
             data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });

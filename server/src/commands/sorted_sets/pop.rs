@@ -1,6 +1,6 @@
 //! Commands that remove the lowest or highest members: ZPOPMIN ZPOPMAX ZMPOP, and the blocking BZPOPMIN BZPOPMAX BZMPOP.
 
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 
 use super::remove::remove_ranks;
 use crate::command_table::arguments::{MUST_BE_POSITIVE, at_least, is};
@@ -44,7 +44,7 @@ fn pop(context: &mut DataContext<'_, '_>, end: End) -> CommandResult {
 
 /// Replies with `count` members from the end, and removes them. The set must have that many.
 fn take(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     key: &[u8],
     end: End,
@@ -115,7 +115,7 @@ pub static BZPOPMAX: BlockingCommand = BlockingCommand {
 };
 
 fn pop_blocking(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     arguments: Arguments<'_>,
     only: Option<&[u8]>,
@@ -133,7 +133,7 @@ fn pop_blocking(
 }
 
 fn pop_many(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     arguments: Arguments<'_>,
     only: Option<&[u8]>,

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use holdfast_storage::mutation::{Bin, Mutation, SmallList};
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::SortedSet;
 
 use super::bounds::{LexRange, ScoreRange};
@@ -66,7 +66,7 @@ pub fn stored(score: f64) -> f64 {
 }
 
 /// Replaces whatever `key` holds by a sorted set of these entries. Without entries, deletes the key.
-pub fn replace(data: &mut SlotSet<'_>, key: &[u8], mut entries: Vec<(f64, Bin<'_>)>) {
+pub fn replace(data: &mut LockedSlots<'_>, key: &[u8], mut entries: Vec<(f64, Bin<'_>)>) {
     entries.iter_mut().for_each(|(score, _)| *score = stored(*score));
     let is_empty = entries.is_empty();
     let creating = Mutation::SortedSetAdd { key: key.into(), entries: SmallList::of(entries) };

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use foldhash::{HashSet, HashSetExt};
 use holdfast_storage::mutation::{Bin, DeleteReason, Mutation, SmallList};
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::SortedSet;
 
 use super::bounds::{LexRange, ScoreRange};
@@ -63,7 +63,7 @@ fn remove_range(
 }
 
 /// Removes the members at `ranks` from a sorted set. The set must have these ranks.
-pub fn remove_ranks(data: &mut SlotSet<'_>, key: &[u8], ranks: Range<usize>) {
+pub fn remove_ranks(data: &mut LockedSlots<'_>, key: &[u8], ranks: Range<usize>) {
     let Ok(Some(set)) = data.sorted_set(key) else { return };
     if ranks.len() == set.len() {
         data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });

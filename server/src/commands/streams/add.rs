@@ -2,7 +2,7 @@
 
 use holdfast_storage::log::ELEMENT_BYTES_MAX;
 use holdfast_storage::mutation::Mutation;
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::limits::STREAM_NODE_MAX_ENTRIES;
 use holdfast_storage::types::stream::{Keep, StreamId};
 
@@ -24,7 +24,7 @@ struct Trim {
 
 impl Trim {
     /// Removes the entries. Returns how many it has removed.
-    fn apply(self, data: &mut SlotSet<'_>, key: &[u8]) -> CommandResult<u64> {
+    fn apply(self, data: &mut LockedSlots<'_>, key: &[u8]) -> CommandResult<u64> {
         let count = data.stream(key)?.map_or(0, |stream| stream.excess(self.keep, self.nodes_up_to));
         delete::trim(data, key, self.references, count)
     }

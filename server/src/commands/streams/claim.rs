@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_storage::mutation::Mutation;
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::Stream;
 use holdfast_storage::types::stream::{Group, StreamId};
 
@@ -20,7 +20,11 @@ const COUNT: i64 = 100;
 /// Entries that XAUTOCLAIM examines for each one that it may take over.
 const EXAMINED_PER_CLAIM: usize = 10;
 
-fn group_of<'s>(data: &'s SlotSet<'_>, key: &[u8], name: &[u8]) -> CommandResult<(&'s Stream, &'s Group)> {
+fn group_of<'s>(
+    data: &'s LockedSlots<'_>,
+    key: &[u8],
+    name: &[u8],
+) -> CommandResult<(&'s Stream, &'s Group)> {
     let stream = data.stream(key)?;
     let found = stream.and_then(|stream| Some((stream, stream.group(name)?)));
     found.ok_or_else(|| no_key_or_group(key, name))
@@ -36,7 +40,7 @@ struct Claims {
 impl Claims {
     fn apply(
         self,
-        data: &mut SlotSet<'_>,
+        data: &mut LockedSlots<'_>,
         key: &[u8],
         (group, consumer): (&[u8], &[u8]),
         at_ms: u64,

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_storage::mutation::Mutation;
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::Stream;
 use holdfast_storage::types::stream::{Keep, StreamId};
 
@@ -90,7 +90,7 @@ fn pending_of(stream: &Stream, ids: &BTreeSet<StreamId>) -> PendingIds {
 
 /// Deletes these entries as far as `references` allows. Returns the result for each.
 fn delete(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     key: &[u8],
     references: References,
     ids: &BTreeSet<StreamId>,
@@ -129,7 +129,7 @@ fn last_read_by_all(stream: &Stream) -> StreamId {
 }
 
 /// Removes references of groups to entries.
-fn forget(data: &mut SlotSet<'_>, key: &[u8], pending: PendingIds) {
+fn forget(data: &mut LockedSlots<'_>, key: &[u8], pending: PendingIds) {
     for (group, ids) in pending {
         data.mutate(&Mutation::Acknowledge { key: key.into(), group: group.into(), ids });
     }
@@ -137,7 +137,7 @@ fn forget(data: &mut SlotSet<'_>, key: &[u8], pending: PendingIds) {
 
 /// Removes the first `count` entries as far as `references` allows. Returns how many it has removed.
 pub(super) fn trim(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     key: &[u8],
     references: References,
     count: u64,

@@ -1,7 +1,7 @@
 //! XREAD and XREADGROUP: read new entries, and wait for them if the client wants that.
 
 use holdfast_storage::mutation::Mutation;
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::Stream;
 use holdfast_storage::types::stream::{Group, StreamId};
 
@@ -149,7 +149,7 @@ fn read_from(
 }
 
 /// When a client begins to wait, replaces `$` by the stream's last ID at that moment, so that the client gets every entry after it.
-fn fix_arguments(data: &SlotSet<'_>, arguments: &mut [Box<[u8]>]) {
+fn fix_arguments(data: &LockedSlots<'_>, arguments: &mut [Box<[u8]>]) {
     let words: Vec<&[u8]> = arguments.iter().map(|word| &**word).collect();
     let Ok(Request { keys, .. }) = Request::parse(&words, false) else { return };
     let last_id = |key: &&[u8]| {
@@ -164,7 +164,7 @@ fn fix_arguments(data: &SlotSet<'_>, arguments: &mut [Box<[u8]>]) {
 }
 
 fn read(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     request: &Request<'_>,
     only: Option<&[u8]>,
@@ -226,7 +226,7 @@ fn show_after(
 }
 
 fn read_after(
-    data: &SlotSet<'_>,
+    data: &LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     key: &[u8],
     last: StreamId,
@@ -238,13 +238,17 @@ fn read_after(
 
 type Reader<'a> = (&'a [u8], &'a [u8]);
 
-fn group_of<'s>(data: &'s SlotSet<'_>, key: &[u8], group: &[u8]) -> CommandResult<(&'s Stream, &'s Group)> {
+fn group_of<'s>(
+    data: &'s LockedSlots<'_>,
+    key: &[u8],
+    group: &[u8],
+) -> CommandResult<(&'s Stream, &'s Group)> {
     let stream = data.stream(key)?.expect("the caller checked that the stream exists");
     Ok((stream, stream.group(group).expect("the caller checked that the group exists")))
 }
 
 fn read_new(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     key: &[u8],
     (name, consumer): Reader<'_>,
@@ -269,7 +273,11 @@ fn read_new(
 }
 
 /// Creates the consumer if this is its first command, even if there is no entry for it. Notes that it was seen.
-pub fn create_consumer(data: &mut SlotSet<'_>, key: &[u8], (group, consumer): Reader<'_>) -> CommandResult {
+pub fn create_consumer(
+    data: &mut LockedSlots<'_>,
+    key: &[u8],
+    (group, consumer): Reader<'_>,
+) -> CommandResult {
     if group_of(data, key, group)?.1.consumer(consumer).is_none() {
         let at_ms = data.now_ms();
         let (group, consumer) = (group.into(), consumer.into());
@@ -280,7 +288,7 @@ pub fn create_consumer(data: &mut SlotSet<'_>, key: &[u8], (group, consumer): Re
 
 /// Notes that a consumer was seen now, and whether it received something. This is not logged.
 pub fn note_consumer_seen(
-    data: &SlotSet<'_>,
+    data: &LockedSlots<'_>,
     key: &[u8],
     (group, consumer): Reader<'_>,
     gets_something: bool,
@@ -293,7 +301,7 @@ pub fn note_consumer_seen(
 
 /// Replies with the entries that the consumer has not acknowledged. Each counts as delivered once more.
 fn read_pending(
-    data: &mut SlotSet<'_>,
+    data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     key: &[u8],
     (name, consumer): Reader<'_>,

@@ -2,7 +2,7 @@
 
 use holdfast_storage::long_double::LongDouble;
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::StringRef;
 
 use super::options::{AllowedOptions, SetOptions};
@@ -135,7 +135,7 @@ impl<'a> IncrexArguments<'a> {
     }
 
     /// Stores the new number and its expiry time.
-    fn store(&self, data: &mut SlotSet<'_>, key: &[u8], value: &[u8], at_ms: Option<u64>) {
+    fn store(&self, data: &mut LockedSlots<'_>, key: &[u8], value: &[u8], at_ms: Option<u64>) {
         let keeps = self.only_first_expiry && data.expiry_ms(key).is_some();
         let expiry = match at_ms.filter(|_| !keeps) {
             Some(at_ms) if at_ms <= data.now_ms() => {

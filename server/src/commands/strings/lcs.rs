@@ -1,6 +1,6 @@
 //! LCS: the longest common subsequence of two strings, found by dynamic programming.
 
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
 
 use super::append::STRING_BYTES_MAX;
@@ -67,7 +67,11 @@ fn error(text: &'static str) -> CommandError {
     CommandError::Text(text.into())
 }
 
-fn operand<'v>(data: &'v SlotSet<'_>, key: &[u8], buffer: &'v mut itoa::Buffer) -> CommandResult<&'v [u8]> {
+fn operand<'v>(
+    data: &'v LockedSlots<'_>,
+    key: &[u8],
+    buffer: &'v mut itoa::Buffer,
+) -> CommandResult<&'v [u8]> {
     match data.get(key) {
         None => Ok(b""),
         Some(ValueRef::String(string)) => Ok(string.bytes(buffer)),

@@ -2,7 +2,7 @@
 //! has the expected value, and DIGEST, which gives the digest for such a condition.
 
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
-use holdfast_storage::slots::SlotSet;
+use holdfast_storage::slots::LockedSlots;
 
 use super::options::{AllowedOptions, SetOptions, TimeOption, ValueCondition, digest as digest_of};
 use super::value::reply_string;
@@ -41,7 +41,7 @@ pub fn set(context: &mut DataContext<'_, '_>) -> CommandResult {
 
 fn expiry_after(
     options: &SetOptions<'_>,
-    data: &SlotSet<'_>,
+    data: &LockedSlots<'_>,
     command: &'static str,
 ) -> CommandResult<Expiry> {
     Ok(match options.time {
@@ -52,7 +52,7 @@ fn expiry_after(
 }
 
 /// Sets the key. If the expiry time has already passed, deletes the key, so that no replica has to decide that.
-fn store(data: &mut SlotSet<'_>, key: &[u8], value: &[u8], expiry: Expiry) {
+fn store(data: &mut LockedSlots<'_>, key: &[u8], value: &[u8], expiry: Expiry) {
     match expiry {
         Expiry::At(at_ms) if at_ms <= data.now_ms() => {
             if data.get(key).is_some() {
@@ -136,7 +136,7 @@ fn pairs<'r, 'a>(arguments: &'r [&'a [u8]]) -> CommandResult<&'r [&'a [u8]]> {
     Ok(&arguments[1..])
 }
 
-fn store_pairs(data: &mut SlotSet<'_>, pairs: &[&[u8]]) {
+fn store_pairs(data: &mut LockedSlots<'_>, pairs: &[&[u8]]) {
     for pair in pairs.chunks_exact(2) {
         store(data, pair[0], pair[1], Expiry::Clear);
     }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 
-use super::{Held, Refusal, SlotSet, Uncommitted};
+use super::{Held, LockedSlots, Refusal, Uncommitted};
 use crate::apply::{Applied, ApplyError, apply};
 use crate::keyspace::Keyspace;
 use crate::log::{AppendError, Log, LogHealth};
@@ -14,9 +14,9 @@ use crate::slot_records::{SlotRecords, Stamp};
 use crate::slots::observer::KeyEventListener;
 use crate::slots::slot::{MoveState, Slot};
 
-impl SlotSet<'_> {
+impl LockedSlots<'_> {
     /// Applies the mutation and, if it changed something, adds it to the command's record. A refused mutation does nothing, and
-    /// [`SlotSet::take_refusal`] says why: the slots are closed to commands, so only their master's log may change them, or the log's
+    /// [`LockedSlots::take_refusal`] says why: the slots are closed to commands, so only their master's log may change them, or the log's
     /// disk has no space for the record.
     ///
     /// # Panics

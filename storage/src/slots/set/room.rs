@@ -2,13 +2,13 @@
 
 use holdfast_ids::SlotId;
 
-use super::{Refusal, SlotSet};
+use super::{LockedSlots, Refusal};
 use crate::mutation::Mutation;
 
 /// After a look at the disk, as many further bytes are accepted without another one.
 const STEP_BYTES: usize = 1 << 20;
 
-impl SlotSet<'_> {
+impl LockedSlots<'_> {
     /// Whether the command may add this many bytes to its records. If not, it changes nothing more, and [`Self::take_refusal`] says why.
     #[inline]
     pub(crate) fn has_room_for(&mut self, bytes: usize) -> bool {

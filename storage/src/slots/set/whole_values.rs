@@ -2,12 +2,12 @@
 
 use holdfast_ids::DatabaseId;
 
-use super::SlotSet;
+use super::LockedSlots;
 use crate::apply::{Applied, apply};
 use crate::mutation::{DeleteReason, Expiry, Mutation};
 use crate::types::value_format;
 
-impl SlotSet<'_> {
+impl LockedSlots<'_> {
     /// Moves the value of `from`, with its expiry, to the key `to` of a database, and replaces what that held. The keys must not be the same.
     ///
     /// A record concerns one slot, and a mutation one database. So a value that leaves either is in the log as a whole. In memory it is not copied.

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use holdfast_ids::Lsn;
+use holdfast_ids::{CommitLimit, Lsn};
 use loom::sync::atomic::{AtomicU64, Ordering};
 use loom::thread;
 
-use super::positions::{AckLevel, CommitLimit, Positions};
+use super::positions::{AckLevel, Positions};
 use super::thread_waker::{ThreadWaker, Work};
 
 /// Two threads append something and then wake the log's thread. Each may find that the other one has just woken it. A later turn of the

@@ -4,9 +4,9 @@
 
 use alloc::collections::BTreeSet;
 
-use holdfast_ids::{Lsn, NodeId};
+use holdfast_ids::{CommitLimit, Lsn, NodeId};
 
-use crate::in_sync::{Ack, CommitRule, Follower, SetChange, WriteAck, next_set};
+use crate::in_sync::{Ack, Follower, SetChange, WriteAck, next_set};
 
 /// What the commit rule depends on, besides the set and the members' acknowledgements.
 #[derive(Clone, Copy, Debug)]
@@ -21,7 +21,7 @@ pub struct CommitTerms {
 
 /// What a master knows of its shard's in-sync set, and of its own proposals that can still take effect.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub struct SetKeeper {
+pub struct InSyncKeeper {
     /// The in-sync set, as this node last saw it.
     pub in_sync: BTreeSet<NodeId>,
     /// The register's generation, as this node last saw it.
@@ -38,7 +38,7 @@ pub struct SetKeeper {
     pub acknowledged_lsn: Lsn,
 }
 
-impl SetKeeper {
+impl InSyncKeeper {
     /// This node begins an epoch as master, and its log ends at `end`, with the record that begins the epoch. Everything that was
     /// acknowledged in earlier epochs is below `end`.
     pub fn begin_epoch(&mut self, end: Lsn) {
@@ -80,17 +80,17 @@ impl SetKeeper {
 
     /// Up to where `write-ack in-sync` lets writes be acknowledged. `acked` returns what a member has acknowledged in the master's present
     /// epoch.
-    pub fn commit_rule(&self, terms: &CommitTerms, acked: impl Fn(NodeId) -> Ack) -> CommitRule {
+    pub fn commit_limit(&self, terms: &CommitTerms, acked: impl Fn(NodeId) -> Ack) -> CommitLimit {
         if !self.binds_elections() {
-            return CommitRule::Written { others: Lsn::ZERO };
+            return CommitLimit::Written { others: Lsn::ZERO };
         }
         let others = self.in_sync.union(&self.joining).filter(|member| **member != terms.me);
         let others = others.map(|member| acked(*member).at(terms.durable)).fold(Lsn(u64::MAX), Lsn::min);
         // Without a replica in the set, a write that is not on the disk would be in the memory of one machine only.
         if terms.durable || (terms.has_replicas && self.is_alone(terms.me)) {
-            CommitRule::Durable { others }
+            CommitLimit::Durable { others }
         } else {
-            CommitRule::Written { others }
+            CommitLimit::Written { others }
         }
     }
 
@@ -102,7 +102,7 @@ impl SetKeeper {
         is_news.then_some(SetChange::WriteAck(WriteAck::Local))
     }
 
-    /// The change of the set to ask for now, if any. From here on [`Self::commit_rule`] takes it into account. The new rule has to be in
+    /// The change of the set to ask for now, if any. From here on [`Self::commit_limit`] takes it into account. The new rule has to be in
     /// force before the caller asks [`Self::may_ask`].
     pub fn plan(&mut self, followers: &[Follower], lag_max_ms: u64) -> Option<SetChange> {
         if !self.binds_elections() {
@@ -149,8 +149,8 @@ mod tests {
         members.iter().copied().map(node_id).collect()
     }
 
-    fn keeper(members: &[u8]) -> SetKeeper {
-        let mut keeper = SetKeeper::default();
+    fn keeper(members: &[u8]) -> InSyncKeeper {
+        let mut keeper = InSyncKeeper::default();
         keeper.follow(&set(members), WriteAck::InSync, 7);
         keeper
     }
@@ -159,9 +159,9 @@ mod tests {
         Ack { written_lsn: Lsn(written), durable_lsn: Lsn(durable) }
     }
 
-    fn rule(keeper: &SetKeeper, has_replicas: bool, durable: bool) -> CommitRule {
+    fn rule(keeper: &InSyncKeeper, has_replicas: bool, durable: bool) -> CommitLimit {
         let terms = CommitTerms { me: node_id(1), has_replicas, durable };
-        keeper.commit_rule(&terms, |node| if node == node_id(2) { ack(80, 40) } else { ack(90, 30) })
+        keeper.commit_limit(&terms, |node| if node == node_id(2) { ack(80, 40) } else { ack(90, 30) })
     }
 
     fn follower(n: u8, lag_ms: u64, is_steady: bool) -> Follower {
@@ -173,25 +173,25 @@ mod tests {
     #[test]
     fn a_write_is_committed_when_every_in_sync_member_has_it() {
         let all = keeper(&[1, 2, 3]);
-        assert_eq!(rule(&all, true, false), CommitRule::Written { others: Lsn(80) });
-        assert_eq!(rule(&all, true, true), CommitRule::Durable { others: Lsn(30) });
-        assert_eq!(rule(&keeper(&[1, 3]), true, false), CommitRule::Written { others: Lsn(90) });
+        assert_eq!(rule(&all, true, false), CommitLimit::Written { others: Lsn(80) });
+        assert_eq!(rule(&all, true, true), CommitLimit::Durable { others: Lsn(30) });
+        assert_eq!(rule(&keeper(&[1, 3]), true, false), CommitLimit::Written { others: Lsn(90) });
     }
 
     #[test]
     fn a_master_that_lost_all_its_replicas_commits_only_what_is_durable() {
-        assert_eq!(rule(&keeper(&[1]), true, false), CommitRule::Durable { others: NO_OTHERS });
+        assert_eq!(rule(&keeper(&[1]), true, false), CommitLimit::Durable { others: NO_OTHERS });
         assert_eq!(
             rule(&keeper(&[1]), false, false),
-            CommitRule::Written { others: NO_OTHERS },
+            CommitLimit::Written { others: NO_OTHERS },
             "it never had a replica"
         );
-        assert_eq!(rule(&keeper(&[1]), false, true), CommitRule::Durable { others: NO_OTHERS });
+        assert_eq!(rule(&keeper(&[1]), false, true), CommitLimit::Durable { others: NO_OTHERS });
     }
 
     #[test]
     fn under_in_sync_nothing_is_acknowledged_while_an_election_may_promote_any_member() {
-        let nothing = CommitRule::Written { others: Lsn::ZERO };
+        let nothing = CommitLimit::Written { others: Lsn::ZERO };
         let mut keeper = keeper(&[1, 2]);
         assert_eq!(keeper.plan_local(), Some(SetChange::WriteAck(WriteAck::Local)));
         // `in-sync` again. The proposal is still on its way, and would take effect at any time.
@@ -202,7 +202,7 @@ mod tests {
         assert_eq!((rule(&keeper, true, false), keeper.plan_local()), (nothing, None));
         assert_eq!(keeper.plan(&[follower(2, 0, true)], 1000), again);
         keeper.follow(&set(&[1, 2]), WriteAck::InSync, 9);
-        assert_eq!(rule(&keeper, true, false), CommitRule::Written { others: Lsn(80) });
+        assert_eq!(rule(&keeper, true, false), CommitLimit::Written { others: Lsn(80) });
         assert_eq!(keeper.plan(&[follower(2, 0, true)], 1000), None);
     }
 
@@ -229,7 +229,7 @@ mod tests {
         assert!(!keeper.may_ask(&grow, &followers, Lsn(90)));
         assert_eq!(
             rule(&keeper, true, false),
-            CommitRule::Durable { others: Lsn(80) },
+            CommitLimit::Durable { others: Lsn(80) },
             "nothing new is acknowledged"
         );
         (followers[0].acked_lsn, followers[0].lag_ms) = (Lsn(90), 900);
@@ -241,9 +241,9 @@ mod tests {
     fn a_joining_replica_is_waited_for_but_does_not_count_as_a_second_member() {
         let mut keeper = keeper(&[1]);
         assert_eq!(keeper.plan(&[follower(2, 0, true)], 1000), Some(SetChange::Grow(set(&[1, 2]))));
-        assert_eq!(rule(&keeper, true, false), CommitRule::Durable { others: Lsn(80) });
+        assert_eq!(rule(&keeper, true, false), CommitLimit::Durable { others: Lsn(80) });
         keeper.follow(&set(&[1, 2]), WriteAck::InSync, 8);
-        assert_eq!(rule(&keeper, true, false), CommitRule::Written { others: Lsn(80) });
+        assert_eq!(rule(&keeper, true, false), CommitLimit::Written { others: Lsn(80) });
     }
 
     #[test]
@@ -264,18 +264,18 @@ mod tests {
         keeper.note_acknowledged(Lsn(80));
         let alone = keeper.plan(&[follower(2, 1001, false)], 1000).unwrap();
         assert_eq!(alone, SetChange::Shrink(set(&[1])));
-        assert_eq!(rule(&keeper, true, false), CommitRule::Durable { others: Lsn(80) });
+        assert_eq!(rule(&keeper, true, false), CommitLimit::Durable { others: Lsn(80) });
         assert!(!keeper.may_ask(&alone, &[], Lsn(79)));
         assert!(keeper.may_ask(&alone, &[], Lsn(80)));
         // The replica has caught up while the proposal was on its way. Only a new generation shows that it will not be applied.
         assert_eq!(keeper.plan(&[follower(2, 0, true)], 1000), Some(SetChange::Confirm));
         keeper.follow(&set(&[1, 2]), WriteAck::InSync, 8);
-        assert_eq!(rule(&keeper, true, false), CommitRule::Written { others: Lsn(80) });
+        assert_eq!(rule(&keeper, true, false), CommitLimit::Written { others: Lsn(80) });
         // While the set keeps another replica, writes do not wait for a disk.
         keeper.follow(&set(&[1, 2, 3]), WriteAck::InSync, 9);
         let two = keeper.plan(&[follower(2, 1001, false)], 1000).unwrap();
         assert!(keeper.may_ask(&two, &[], Lsn(0)));
-        assert_eq!(rule(&keeper, true, false), CommitRule::Written { others: Lsn(80) });
+        assert_eq!(rule(&keeper, true, false), CommitLimit::Written { others: Lsn(80) });
     }
 
     #[test]
