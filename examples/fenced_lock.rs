@@ -1,5 +1,6 @@
-//! Two workers sell the same tickets under a lock: `fenced-lock [PORT…]`. One of them sleeps for longer than its lock lasts, and does not
-//! know that the other one has the lock now. Its late write is refused, because it has an older token.
+//! Two workers sell the same tickets under a lock: `fenced-lock [PORT…]`. One of them sleeps for longer than
+//! its lock lasts, and does not know that the other one has the lock now. Its late write is refused, because
+//! it has an older token.
 //!
 //! The master that has the lock may die meanwhile: its replica knows the lock, and gives higher tokens.
 
@@ -9,7 +10,8 @@ use std::time::Duration;
 use redis::cluster::{ClusterClient, ClusterConnection};
 use redis::{Cmd, FromRedisValue, RedisResult, cmd};
 
-// The hash tag puts both keys into one slot, so that HF.FENCED can check the lock and change the number in one step.
+// The hash tag puts both keys into one slot, so that HF.FENCED can check the lock and change the number in
+// one step.
 const LOCK: &str = "{tickets}lock";
 const LEFT: &str = "{tickets}left";
 const LOCK_MS: u64 = 2000;
@@ -38,7 +40,8 @@ impl Worker {
         }
     }
 
-    /// Waits for the lock and returns its token. An owner that asks twice, because the first answer was lost, gets the same token.
+    /// Waits for the lock and returns its token. An owner that asks twice, because the first answer was lost,
+    /// gets the same token.
     fn lock(&mut self, owner: &str) -> RedisResult<u64> {
         loop {
             if let Some(token) = self.call(cmd("HF.LOCK").arg(LOCK).arg(owner).arg("PX").arg(LOCK_MS))? {

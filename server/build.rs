@@ -1,6 +1,7 @@
-//! Makes the command table from `src/command_table/rows/`. It has a file for each group of commands, in the format of the files that Redis
-//! keeps in `src/commands/`; a command's `function` is its handler here. As in Redis, ACL categories that follow from the flags are
-//! added, and the positions of the keys for clients that cannot read key specifications.
+//! Makes the command table from `src/command_table/rows/`. It has a file for each group of commands, in the
+//! format of the files that Redis keeps in `src/commands/`; a command's `function` is its handler here. As in
+//! Redis, ACL categories that follow from the flags are added, and the positions of the keys for clients that
+//! cannot read key specifications.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Formatter};
@@ -95,7 +96,8 @@ struct Argument {
     arguments: Vec<Argument>,
 }
 
-/// Writes two files of Rust: the names and the rows, for `command_table/table.rs`, and the handlers, for `dispatch.rs`.
+/// Writes two files of Rust: the names and the rows, for `command_table/table.rs`, and the handlers, for
+/// `dispatch.rs`.
 fn make_table() -> Result<(), String> {
     let mut commands = BTreeMap::new();
     for entry in fs::read_dir(ROWS).map_err(|error| format!("{ROWS}: {error}"))? {
@@ -141,7 +143,8 @@ fn make_table() -> Result<(), String> {
     write("handlers.rs", format!("[\n{handlers}]\n"))
 }
 
-/// The Rust expression for a row. The compiler shows only a line of it when a word in the row is wrong. So the lines say where the row is.
+/// The Rust expression for a row. The compiler shows only a line of it when a word in the row is wrong. So
+/// the lines say where the row is.
 fn spec(name: &str, group: &str, row: &Row) -> String {
     let ([first_key, last_key, key_step], lacks_keys) = key_range(&row.key_specs);
     let mut flags = row.command_flags.clone();
@@ -179,7 +182,8 @@ fn spec(name: &str, group: &str, row: &Row) -> String {
     )
 }
 
-/// The Rust expression for the place of some of a row's keys. `place` is the comment that ends the line of the flags.
+/// The Rust expression for the place of some of a row's keys. `place` is the comment that ends the line of
+/// the flags.
 fn key_spec(KeySpec { notes, flags, begin_search, find_keys }: &KeySpec, place: &str) -> String {
     let flags = members("KeyFlag", flags);
     format!(
@@ -187,7 +191,8 @@ fn key_spec(KeySpec { notes, flags, begin_search, find_keys }: &KeySpec, place: 
     )
 }
 
-/// The first key, the last key and the step between keys, and whether the command may have more keys than these.
+/// The first key, the last key and the step between keys, and whether the command may have more keys than
+/// these.
 fn key_range(specs: &[KeySpec]) -> ([i32; 3], bool) {
     let (mut range, mut lacks_keys) = ([0; 3], false);
     for spec in specs {

@@ -1,5 +1,5 @@
-//! The server's interface to the cluster: what this node shows of it, requests to the driver, published messages, and the repair of the
-//! log. Nothing here decides anything.
+//! The server's interface to the cluster: what this node shows of it, requests to the driver, published
+//! messages, and the repair of the log. Nothing here decides anything.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -76,8 +76,8 @@ impl Handle {
         self.status.view()
     }
 
-    /// The part of the view that every command reads. `load` on the cache returns the newest routes; while they have not changed it only
-    /// compares a pointer.
+    /// The part of the view that every command reads. `load` on the cache returns the newest routes; while
+    /// they have not changed it only compares a pointer.
     pub fn routes(&self) -> Cache<Arc<ArcSwap<Routes>>, Arc<Routes>> {
         self.status.routes()
     }
@@ -87,8 +87,8 @@ impl Handle {
         self.status.role_changes()
     }
 
-    /// Whether this node's lease lets it serve as master at this moment. If so, no other node can have changed the data that was read
-    /// before this call.
+    /// Whether this node's lease lets it serve as master at this moment. If so, no other node can have
+    /// changed the data that was read before this call.
     pub fn has_lease(&self) -> bool {
         self.had_lease_at(platform::monotonic_ns())
     }
@@ -138,7 +138,8 @@ impl Handle {
         self.status.link_count()
     }
 
-    /// How many nodes refuse this one on the bus or were refused by it, most likely because their `cluster-secret` is another one.
+    /// How many nodes refuse this one on the bus or were refused by it, most likely because their
+    /// `cluster-secret` is another one.
     pub fn refused_nodes(&self) -> usize {
         self.status.refused_nodes()
     }
@@ -151,7 +152,8 @@ impl Handle {
         cluster.me.identity().secrets.count_uninformed(others)
     }
 
-    /// CONFIG SET requirepass: without `cluster-secret` the nodes of a cluster prove their password to each other.
+    /// CONFIG SET requirepass: without `cluster-secret` the nodes of a cluster prove their password to each
+    /// other.
     pub fn follow_password(&self, secrets: Secrets, directory: &DataDir) {
         let Some(cluster) = &self.cluster else { return };
         let shared = cluster.me.identity().secrets;
@@ -182,7 +184,8 @@ impl Handle {
 
     // ---- published messages ----
 
-    /// Sends a message that a client published to the other nodes, at most once. Never waits: it drops the message if too many are queued.
+    /// Sends a message that a client published to the other nodes, at most once. Never waits: it drops the
+    /// message if too many are queued.
     pub fn publish(&self, published: Published) {
         if let Some(cluster) = &self.cluster {
             cluster.pubsub.publish(published);
@@ -191,8 +194,8 @@ impl Handle {
 
     // ---- commands for other nodes ----
 
-    /// Connects to another node, so that this node's server can ask that of the other one to run commands. The connection belongs to the
-    /// runtime of the caller.
+    /// Connects to another node, so that this node's server can ask that of the other one to run commands.
+    /// The connection belongs to the runtime of the caller.
     ///
     /// # Errors
     /// When the other node does not answer, or is of a version that does not know such connections.
@@ -205,8 +208,9 @@ impl Handle {
 
     // ---- this node's data ----
 
-    /// Runs work that may need bytes of the log that are damaged on this node. The work gets a source that asks the other members of the
-    /// shard for them and waits for the answer. Do not call this on a thread that others wait for.
+    /// Runs work that may need bytes of the log that are damaged on this node. The work gets a source that
+    /// asks the other members of the shard for them and waits for the answer. Do not call this on a thread
+    /// that others wait for.
     pub fn with_byte_source<R>(&self, work: impl FnOnce(&mut dyn ByteSource) -> R) -> R {
         work(&mut self.byte_source.blocking())
     }
@@ -216,8 +220,8 @@ impl Handle {
         self.status.set_memory_left(bytes);
     }
 
-    /// CONFIG SET of a directive that the cluster core uses. It takes effect with the driver's next step. `write-ack in-sync` takes effect
-    /// for this node's own acknowledgements before this returns.
+    /// CONFIG SET of a directive that the cluster core uses. It takes effect with the driver's next step.
+    /// `write-ack in-sync` takes effect for this node's own acknowledgements before this returns.
     pub fn configure(&self, settings: Settings) {
         if let Some(cluster) = &self.cluster {
             cluster.replicas.set_write_ack(settings.write_ack);
@@ -230,7 +234,8 @@ impl Handle {
         self.requests.send_and_forget(Request::Announce(announced));
     }
 
-    /// Notes that CONFIG SET has changed the log's `appendfsync`. When this returns, writes are acknowledged by the new value.
+    /// Notes that CONFIG SET has changed the log's `appendfsync`. When this returns, writes are acknowledged
+    /// by the new value.
     pub fn follow_fsync_policy(&self) {
         if let Some(cluster) = &self.cluster {
             cluster.replicas.refresh();
@@ -255,8 +260,8 @@ impl Handle {
         self.send_request(Request::Propose(change)).await
     }
 
-    /// Moves slots of one shard to another master; they are served all the while. Returns when they have moved, or at once if
-    /// `is_waited_for` is false.
+    /// Moves slots of one shard to another master; they are served all the while. Returns when they have
+    /// moved, or at once if `is_waited_for` is false.
     pub async fn move_slots(
         &self,
         name: MoveName,
@@ -267,8 +272,8 @@ impl Handle {
         self.send_request(Request::MoveSlots { name, slots, to, is_waited_for }).await.map(|_| ())
     }
 
-    /// Gives up all moves of slots from and to this node, except one whose change of owner is being decided. Returns these moves when they
-    /// have ended, each with its last stage.
+    /// Gives up all moves of slots from and to this node, except one whose change of owner is being decided.
+    /// Returns these moves when they have ended, each with its last stage.
     pub async fn cancel_moves(&self) -> Result<Vec<SlotMove>, String> {
         let under_way = self.moves().into_iter().filter(|one| !one.stage.is_over());
         let under_way: BTreeSet<MoveName> = under_way.map(|one| one.name).collect();
@@ -306,7 +311,8 @@ impl Handle {
         self.send_request(Request::Stop).await.ok();
     }
 
-    /// Has another node vote in place of this one, which is about to stop. Returns when that is so, or when no other node can.
+    /// Has another node vote in place of this one, which is about to stop. Returns when that is so, or when
+    /// no other node can.
     ///
     /// # Errors
     /// When the bus has stopped.
@@ -317,7 +323,8 @@ impl Handle {
     /// Has this replica, which is about to stop, dropped from the in-sync set, so that no write waits for it.
     ///
     /// # Errors
-    /// When the metadata group did not decide it. The master then notices the replica's absence by itself, a little later.
+    /// When the metadata group did not decide it. The master then notices the replica's absence by itself, a
+    /// little later.
     pub async fn leave_in_sync_set(&self) -> Result<(), String> {
         self.send_request(Request::LeaveInSyncSet).await.map(|_| ())
     }
@@ -333,8 +340,9 @@ impl Handle {
         self.send_request(Request::PingDriver).await.ok();
     }
 
-    /// CLUSTER FAILOVER. Returns when this node leads its shard, or after [`FAILOVER_PATIENCE_MS`] with the reason why it does not yet.
-    /// With [`FailoverMode::MasterStops`], and when it only asks, it returns at once.
+    /// CLUSTER FAILOVER. Returns when this node leads its shard, or after [`FAILOVER_PATIENCE_MS`] with the
+    /// reason why it does not yet. With [`FailoverMode::MasterStops`], and when it only asks, it returns at
+    /// once.
     pub async fn failover(&self, mode: FailoverMode) -> Result<(), String> {
         self.send_request(Request::Failover(mode)).await?;
         let asked_ms = platform::now_ms();

@@ -1,7 +1,8 @@
 //! What a member knows of its own log, and up to where the logs of two members are the same.
 //!
-//! An epoch has one master, and its first record is at one LSN. If both histories contain an epoch with the same start, everything below
-//! that start is the same. The logs then agree up to the point where the first of them leaves the epoch.
+//! An epoch has one master, and its first record is at one LSN. If both histories contain an epoch with the
+//! same start, everything below that start is the same. The logs then agree up to the point where the first
+//! of them leaves the epoch.
 
 use holdfast_ids::{Epoch, LogPoint, Lsn};
 use holdfast_storage::log::{EpochHistory, Log};
@@ -9,7 +10,8 @@ use holdfast_storage::log::{EpochHistory, Log};
 /// What a member knows of its own log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogSpan {
-    /// Its epochs and where they begin, ascending. Segment headers keep only the newest epochs, so older ones may be missing.
+    /// Its epochs and where they begin, ascending. Segment headers keep only the newest epochs, so older ones
+    /// may be missing.
     pub history: EpochHistory,
     /// LSN of the first byte that it still has.
     pub first_lsn: Lsn,
@@ -41,8 +43,9 @@ struct EpochRange {
     end: Lsn,
 }
 
-/// The history with the end of each epoch. Bytes below the first known epoch belong to epoch zero only if the log still begins at its first
-/// byte, or has no other epoch. Otherwise the history may have lost its beginning.
+/// The history with the end of each epoch. Bytes below the first known epoch belong to epoch zero only if the
+/// log still begins at its first byte, or has no other epoch. Otherwise the history may have lost its
+/// beginning.
 fn epochs(span: &LogSpan) -> Vec<EpochRange> {
     let mut starts = span.history.clone();
     let is_whole = span.first_lsn == Lsn::ZERO || starts.is_empty();

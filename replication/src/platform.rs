@@ -1,5 +1,5 @@
-//! The crate's only access to sockets, tasks, timers and clocks, so that a simulation can replace them. Clocks, random numbers and
-//! threads come from storage's platform module.
+//! The crate's only access to sockets, tasks, timers and clocks, so that a simulation can replace them.
+//! Clocks, random numbers and threads come from storage's platform module.
 
 /// Sockets and tasks of the operating system.
 #[cfg(not(feature = "simulation"))]
@@ -44,8 +44,8 @@ pub struct EphemeralKey {
     pub public: [u8; 32],
 }
 
-/// Generates a key pair. Its random bytes come from the operating system, in a simulation too: there they change only the bytes of
-/// encrypted frames.
+/// Generates a key pair. Its random bytes come from the operating system, in a simulation too: there they
+/// change only the bytes of encrypted frames.
 ///
 /// # Errors
 /// When the operating system gives no random bytes.

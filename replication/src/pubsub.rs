@@ -1,6 +1,7 @@
-//! Sends messages that clients publish (PUBLISH) to the other nodes: at most once, in the order in which this node sent them. They have
-//! connections of their own, so that gossip never waits for them. A node that does not read them in time misses some. So does a node that the
-//! network cuts off; when it can be reached again, it gets new messages at once, or after the node timeout at the latest.
+//! Sends messages that clients publish (PUBLISH) to the other nodes: at most once, in the order in which this
+//! node sent them. They have connections of their own, so that gossip never waits for them. A node that does
+//! not read them in time misses some. So does a node that the network cuts off; when it can be reached again,
+//! it gets new messages at once, or after the node timeout at the latest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,7 +50,8 @@ impl Dialer {
         let limit = Duration::from_millis(self.node_timeout_ms);
         let connected = connect(&self.me.identity(), address, FrameKind::Messages, Some(node)).await;
         let ready = connected.map_err(|error| error.to_string()).and_then(|(connection, _)| {
-            // After a cut, TCP would wait for minutes before it sends again, and nothing else shows here that the other node gets no message.
+            // After a cut, TCP would wait for minutes before it sends again, and nothing else shows here that
+            // the other node gets no message.
             let limited = platform::limit_unacknowledged(connection.writer.stream(), limit);
             limited.map(|()| connection).map_err(|error| error.to_string())
         });
@@ -59,7 +61,8 @@ impl Dialer {
     }
 }
 
-/// The way of published messages from this node's clients to the other nodes, and from there to this node's clients. Cheap to clone.
+/// The way of published messages from this node's clients to the other nodes, and from there to this node's
+/// clients. Cheap to clone.
 #[derive(Clone)]
 pub struct PubSub {
     queue: mpsc::UnboundedSender<Published>,
@@ -77,7 +80,8 @@ impl PubSub {
         Self { queue, queued_bytes, status, deliver }
     }
 
-    /// Sends a message that a client published to the other nodes, at most once. Never waits: it drops the message if too many are queued.
+    /// Sends a message that a client published to the other nodes, at most once. Never waits: it drops the
+    /// message if too many are queued.
     pub fn publish(&self, published: Published) {
         // A node that is alone need not wake the task, which runs on another thread.
         if !self.status.has_other_nodes() {
@@ -203,7 +207,8 @@ async fn send_queued(
             }
         }
         connection = None;
-        // The message may have arrived, so it is not sent again. Messages that come in while the node is away are dropped.
+        // The message may have arrived, so it is not sent again. Messages that come in while the node is away
+        // are dropped.
         platform::sleep_ms(AWAY_MS).await;
         while let Ok(message) = queued.try_recv() {
             waiting_bytes.fetch_sub(message.len(), Ordering::Relaxed);

@@ -19,7 +19,8 @@ pub enum FailoverMode {
     Force,
     /// As `Force`; it needs a majority of voters too.
     Takeover,
-    /// This node leads although it lacks acknowledged writes, because no member of its shard that may have them can be reached.
+    /// This node leads although it lacks acknowledged writes, because no member of its shard that may have
+    /// them can be reached.
     AcceptLoss {
         /// Nothing happens. The answer says whether it would.
         only_asks: bool,
@@ -31,11 +32,13 @@ pub enum FailoverMode {
 /// What a node tells others about itself, and where it asks for them. CONFIG SET can change all of it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Announced {
-    /// Its address. `ip` may be a host name, which others look up. If it is empty, it is learned from the bus's connections.
+    /// Its address. `ip` may be a host name, which others look up. If it is empty, it is learned from the
+    /// bus's connections.
     pub address: NodeAddress,
     /// `cluster-replica-no-failover`
     pub no_failover: bool,
-    /// `cluster-seeds`: hosts, each with the port of its bus. They are asked when no leader of the metadata group can be reached.
+    /// `cluster-seeds`: hosts, each with the port of its bus. They are asked when no leader of the metadata
+    /// group can be reached.
     pub seeds: Vec<(String, u16)>,
 }
 
@@ -101,8 +104,8 @@ impl From<ProposalError> for RequestFailure {
     fn from(error: ProposalError) -> Self {
         match error {
             ProposalError::Refused(why) => Self::Refused(why),
-            // A member of an older version may have the change in its log although it has said that it does not lead. So the outcome counts
-            // as not known without a leader, too.
+            // A member of an older version may have the change in its log although it has said that it does
+            // not lead. So the outcome counts as not known without a leader, too.
             ProposalError::NoLeader | ProposalError::Stopped(_) | ProposalError::OutcomeUnknown(_) => {
                 Self::OutcomeUnknown(error.to_string())
             }
@@ -137,7 +140,8 @@ impl Requests {
         answer_of(self.enqueue(request)?).await
     }
 
-    /// Asks the driver for something that cannot fail and need not be waited for. Does nothing if the driver has stopped.
+    /// Asks the driver for something that cannot fail and need not be waited for. Does nothing if the driver
+    /// has stopped.
     pub fn send_and_forget(&self, request: Request) {
         self.enqueue(request).ok();
     }

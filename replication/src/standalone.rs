@@ -1,9 +1,11 @@
-//! Replication between nodes without a cluster (REPLICAOF). The operator decides which node follows which, and no replica takes over by
-//! itself. The log stream, full copies and the search for the common starting point are the same as in a cluster.
+//! Replication between nodes without a cluster (REPLICAOF). The operator decides which node follows which,
+//! and no replica takes over by itself. The log stream, full copies and the search for the common starting
+//! point are the same as in a cluster.
 //!
-//! A node that becomes master again begins a new epoch in its log, so that its new records cannot be mistaken for records of its old
-//! master. For the same reason the directory of a cluster's node is only read, until an operator says REPLICAOF NO ONE: if the node started in
-//! its cluster again, its log would have records that no other node has.
+//! A node that becomes master again begins a new epoch in its log, so that its new records cannot be mistaken
+//! for records of its old master. For the same reason the directory of a cluster's node is only read, until
+//! an operator says REPLICAOF NO ONE: if the node started in its cluster again, its log would have records
+//! that no other node has.
 
 use std::io;
 use std::net::SocketAddr;
@@ -73,16 +75,17 @@ pub struct Standalone {
 }
 
 impl Standalone {
-    /// Sets the secrets after a change of the password: only replicas that know the new one get the log from now on. If the password was
-    /// removed the old secret stays in use, because the port may be reachable from other machines.
+    /// Sets the secrets after a change of the password: only replicas that know the new one get the log from
+    /// now on. If the password was removed the old secret stays in use, because the port may be reachable
+    /// from other machines.
     pub fn set_secrets(&self, secrets: Secrets) {
         if !secrets.current.is_empty() {
             self.me.set_secrets(secrets);
         }
     }
 
-    /// REPLICAOF host port; `master` has the port of the master's clients. No write begins after this: it would be acknowledged and then
-    /// thrown away.
+    /// REPLICAOF host port; `master` has the port of the master's clients. No write begins after this: it
+    /// would be acknowledged and then thrown away.
     pub fn follow(&self, master: SocketAddr) {
         self.wanted_master.send_modify(|wanted_master| {
             *wanted_master = Some(master);
@@ -149,7 +152,8 @@ struct Driver {
     store: Arc<Store>,
     book: AddressBook,
     status: Arc<Status>,
-    /// What copies the log. For damaged log bytes only the master is asked: a replica does not tell its master the address of its own bus.
+    /// What copies the log. For damaged log bytes only the master is asked: a replica does not tell its
+    /// master the address of its own bus.
     stream: ShardStream,
     _links: Links,
     connection_events: mpsc::Receiver<ConnectionEvent>,
@@ -160,8 +164,8 @@ struct Driver {
     following: Option<MasterInfo>,
     /// This node is a master.
     leads: bool,
-    /// This node is being reset, because its log differs from its new master's. Nothing else is ordered before that is done: a second reset
-    /// would throw away what has been copied since the first one.
+    /// This node is being reset, because its log differs from its new master's. Nothing else is ordered
+    /// before that is done: a second reset would throw away what has been copied since the first one.
     resetting: Option<oneshot::Receiver<Result<(), String>>>,
     probe_results: mpsc::UnboundedReceiver<(SocketAddr, Result<MasterInfo, String>)>,
     probe_sender: mpsc::UnboundedSender<(SocketAddr, Result<MasterInfo, String>)>,
@@ -224,7 +228,8 @@ impl Driver {
                 );
                 driver.refuse_writes();
             }
-            // This log may have lost records that were sent to replicas. In a new epoch, new records cannot be mistaken for the lost ones.
+            // This log may have lost records that were sent to replicas. In a new epoch, new records cannot
+            // be mistaken for the lost ones.
             None if driver.stream.member.is_trusted() => driver.lead(driver.store.log().epoch()),
             None => driver.lead(new_standalone_epoch(driver.store.log().epoch())?),
         }
@@ -293,7 +298,8 @@ impl Driver {
         }
     }
 
-    /// Lets clients write, unless the operator has just named a master. The borrow keeps `wanted_master` from changing meanwhile.
+    /// Lets clients write, unless the operator has just named a master. The borrow keeps `wanted_master` from
+    /// changing meanwhile.
     fn allow_writes(&self) {
         let wanted_master = self.wanted_master.borrow();
         self.status.set_is_replica(wanted_master.is_some());
@@ -376,14 +382,14 @@ impl Driver {
 }
 
 impl Driver {
-    /// Whether this node has seen a newer epoch of the shard than the master's. That happens if it was a master itself meanwhile, or
-    /// followed one. As a replica it would accept nothing of an older epoch.
+    /// Whether this node has seen a newer epoch of the shard than the master's. That happens if it was a
+    /// master itself meanwhile, or followed one. As a replica it would accept nothing of an older epoch.
     fn has_newer_epoch(&self, lead: MasterInfo) -> bool {
         lead.shard == self.store.shard_id() && lead.epoch < self.stream.member.fence()
     }
 
-    /// Resets this node, since the operator's decision counts and not the epochs: it copies all data from the master. Its own log is kept
-    /// in `wal/set-aside/`. The master is asked again when that is done.
+    /// Resets this node, since the operator's decision counts and not the epochs: it copies all data from the
+    /// master. Its own log is kept in `wal/set-aside/`. The master is asked again when that is done.
     fn reset_to_empty(&mut self) -> io::Result<()> {
         let mut shard = [0; 20];
         platform::random::fill(&mut shard)?;
@@ -406,8 +412,8 @@ async fn done_resetting(resetting: &mut Option<oneshot::Receiver<Result<(), Stri
     }
 }
 
-/// A new epoch above `last` that no other node begins. No node hands out epochs here, and two replicas of one master may become masters at
-/// the same LSN, so the lower half is random.
+/// A new epoch above `last` that no other node begins. No node hands out epochs here, and two replicas of one
+/// master may become masters at the same LSN, so the lower half is random.
 fn new_standalone_epoch(last: Epoch) -> io::Result<Epoch> {
     let mut chance = [0; 4];
     platform::random::fill(&mut chance)?;
@@ -449,7 +455,8 @@ mod tests {
 
     use super::*;
 
-    /// A node that leads `shard` at this epoch, as far as it says, and does nothing else. Returns the address of its clients' port.
+    /// A node that leads `shard` at this epoch, as far as it says, and does nothing else. Returns the address
+    /// of its clients' port.
     async fn fake_master(shard: ShardId, epoch: u64) -> (SocketAddr, Links) {
         let listener = platform::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let bus = listener.local_addr().unwrap();

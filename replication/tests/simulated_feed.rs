@@ -1,5 +1,5 @@
-//! A node outside the metadata group notices when what it is told of the registry's changes lacks one of them.
-//! `cargo test -p holdfast-replication --features simulation --test simulated_feed`
+//! A node outside the metadata group notices when what it is told of the registry's changes lacks one of
+//! them. `cargo test -p holdfast-replication --features simulation --test simulated_feed`
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Measures how fast requests are parsed and replies written: `cargo bench -p holdfast-server --bench resp -- --quick`
+//! Measures how fast requests are parsed and replies written:
+//! `cargo bench -p holdfast-server --bench resp -- --quick`
 
 #![allow(missing_docs, reason = "a measuring program")]
 

@@ -1,12 +1,15 @@
-//! Builds the Lua that scripts run in, as `mlua` asks for it. `lua-5.1.5/` is that of the published crate `lua-src` 551.1.1, with three changes.
+//! Builds the Lua that scripts run in, as `mlua` asks for it. `lua-5.1.5/` is that of the published crate
+//! `lua-src` 551.1.1, with three changes.
 //!
 //! * The parser keeps the name of a chunk where the garbage collector sees it (`lparser.c`, CVE-2025-49844).
-//! * There is no loader of bytecode (`ldo.c`, `lundump.c`). Lua does not verify bytecode, so a script could use it to write any memory.
+//! * There is no loader of bytecode (`ldo.c`, `lundump.c`). Lua does not verify bytecode, so a script could
+//!   use it to write any memory.
 //! * The hash of a string is computed from all its characters (`lstring.c`).
 //!
-//! Lua keeps each string once, and finds it by its hash. It computes the hash of a long string from 31 of its characters. So thousands of texts that
-//! differ elsewhere, such as JSON with a number in it, have the same hash, and each new one is compared with all others: a script that read a list of
-//! 100,000 such texts did not end within half a minute. Redis has changed the same line.
+//! Lua keeps each string once, and finds it by its hash. It computes the hash of a long string from 31 of its
+//! characters. So thousands of texts that differ elsewhere, such as JSON with a number in it, have the same
+//! hash, and each new one is compared with all others: a script that read a list of 100,000 such texts did
+//! not end within half a minute. Redis has changed the same line.
 
 use std::env;
 use std::path::{Path, PathBuf};

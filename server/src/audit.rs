@@ -1,5 +1,5 @@
-//! Logs commands that change the node or delete a lot of data at once, with the client that sent them. After an
-//! incident the log says who did it.
+//! Logs commands that change the node or delete a lot of data at once, with the client that sent them. After
+//! an incident the log says who did it.
 
 use crate::clients::ClientInfo;
 use crate::command_table::arguments::is;

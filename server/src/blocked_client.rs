@@ -1,5 +1,6 @@
-//! A client that is blocked until there is something to take (BLPOP and its relatives). A command that adds an element serves it.
-//! The wait can also end by its timeout, by CLIENT UNBLOCK, or because the client disconnects. Whichever comes first decides.
+//! A client that is blocked until there is something to take (BLPOP and its relatives). A command that adds
+//! an element serves it. The wait can also end by its timeout, by CLIENT UNBLOCK, or because the client
+//! disconnects. Whichever comes first decides.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,16 +15,16 @@ pub struct Answer {
     pub bytes: Vec<u8>,
     /// The LSN that must be safe before the reply is sent.
     pub lsn: Lsn,
-    /// How often the log had been truncated when the reply was made. After another truncation the reply may tell of
-    /// changes that were taken back, so it is not sent.
+    /// How often the log had been truncated when the reply was made. After another truncation the reply may
+    /// tell of changes that were taken back, so it is not sent.
     pub truncations: u64,
 }
 
 #[derive(PartialEq, Eq, Debug)]
 enum WaitState {
     Waits,
-    /// A command is taking something for the client right now. The client gets that answer, whatever else happens. If
-    /// there is nothing after all, `IfNotServed` says how it goes on.
+    /// A command is taking something for the client right now. The client gets that answer, whatever else
+    /// happens. If there is nothing after all, `IfNotServed` says how it goes on.
     BeingServed(IfNotServed),
     Answered(Answer),
     /// The key has changed, but no command of this node can serve the client: it must run its request again.
@@ -53,8 +54,8 @@ pub struct BlockedClient {
 }
 
 impl BlockedClient {
-    /// A blocked client. It gets `timeout_reply` after its timeout. `lsn` and `truncations` describe the log when there was
-    /// nothing to take.
+    /// A blocked client. It gets `timeout_reply` after its timeout. `lsn` and `truncations` describe the log
+    /// when there was nothing to take.
     pub fn new(timeout_reply: Vec<u8>, lsn: Lsn, truncations: u64) -> Self {
         let shown_lsn = AtomicU64::new(lsn.0);
         Self {
@@ -71,8 +72,8 @@ impl BlockedClient {
         self.shown_lsn.fetch_max(lsn.0, Ordering::Relaxed);
     }
 
-    /// Called before something is taken for the client; `false`: it no longer waits. The caller must go on with
-    /// [`Self::answer`] or [`Self::not_served`].
+    /// Called before something is taken for the client; `false`: it no longer waits. The caller must go on
+    /// with [`Self::answer`] or [`Self::not_served`].
     pub fn begin_serving(&self) -> bool {
         self.change(|state| match state {
             WaitState::Waits => Some(WaitState::BeingServed(IfNotServed::Waits)),
@@ -80,7 +81,8 @@ impl BlockedClient {
         })
     }
 
-    /// Called when there was nothing for the client after all. It waits on, unless something else has ended its wait meanwhile.
+    /// Called when there was nothing for the client after all. It waits on, unless something else has ended
+    /// its wait meanwhile.
     pub fn not_served(&self) {
         let has_changed = self.change(|state| match state {
             WaitState::BeingServed(IfNotServed::Waits) => Some(WaitState::Waits),
@@ -150,7 +152,8 @@ impl BlockedClient {
         }
     }
 
-    /// Waits for the client's answer and takes it out; `None`: the client must run its request again. Only one task may call this.
+    /// Waits for the client's answer and takes it out; `None`: the client must run its request again. Only
+    /// one task may call this.
     pub async fn answered(&self) -> Option<Answer> {
         loop {
             {

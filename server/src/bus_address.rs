@@ -1,5 +1,5 @@
-//! The addresses that the bus listens on. It carries the values of all keys and the cluster's decisions, so it is
-//! closed by default: without a secret it listens on this machine only.
+//! The addresses that the bus listens on. It carries the values of all keys and the cluster's decisions, so
+//! it is closed by default: without a secret it listens on this machine only.
 
 use std::net::IpAddr;
 
@@ -21,7 +21,8 @@ pub struct BusAddresses {
     pub is_closed: bool,
 }
 
-/// The addresses for the bus of a cluster node: those for clients, or without `cluster-secret` this machine only.
+/// The addresses for the bus of a cluster node: those for clients, or without `cluster-secret` this machine
+/// only.
 ///
 /// # Errors
 /// When the configuration names an address of this node for other machines, but no secret.
@@ -59,7 +60,8 @@ pub fn check_announced(config: &Config, host: &str) -> Result<(), String> {
     }
 }
 
-/// The addresses for replicas of a node without a cluster: those for clients, or without a secret this machine only.
+/// The addresses for replicas of a node without a cluster: those for clients, or without a secret this
+/// machine only.
 pub fn of_standalone_node(config: &Config, has_secret: bool) -> BusAddresses {
     if has_secret {
         return BusAddresses { listen: config.bind.clone(), is_closed: false };

@@ -1,4 +1,5 @@
-//! What replication and the cluster's core take from the configuration: settings that can change while the node runs, and secrets.
+//! What replication and the cluster's core take from the configuration: settings that can change while the
+//! node runs, and secrets.
 
 use holdfast_cluster::Settings;
 use holdfast_cluster::change::NodeAddress;
@@ -84,8 +85,8 @@ pub fn core_settings(config: &Config) -> Settings {
     }
 }
 
-/// The secrets with which cluster nodes prove to each other that they belong together. A password takes the place of a missing
-/// `cluster-secret`, so that a user of this machine who does not know it cannot join.
+/// The secrets with which cluster nodes prove to each other that they belong together. A password takes the
+/// place of a missing `cluster-secret`, so that a user of this machine who does not know it cannot join.
 pub fn bus_secrets(config: &Config) -> Secrets {
     let without = Secrets::of_password(password(config));
     let previous = previous_secret(config, &without.current);

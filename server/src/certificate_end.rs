@@ -1,4 +1,5 @@
-//! Reads from a certificate when it ends, so that an operator sees it before clients do. Only as much of X.509 as that needs.
+//! Reads from a certificate when it ends, so that an operator sees it before clients do. Only as much of
+//! X.509 as that needs.
 
 /// When a certificate (DER) ends, in seconds since 1970; `None` if it cannot be read.
 pub fn seconds(certificate: &[u8]) -> Option<u64> {

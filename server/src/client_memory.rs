@@ -17,8 +17,8 @@ pub fn of_all(clients: &Clients) -> u64 {
     bytes
 }
 
-/// Disconnects the largest clients while all clients together are above `maxmemory-clients`. Called when `client` may
-/// have grown. Without that limit it costs next to nothing.
+/// Disconnects the largest clients while all clients together are above `maxmemory-clients`. Called when
+/// `client` may have grown. Without that limit it costs next to nothing.
 pub fn keep_to_limit(clients: &Clients, config: &Config, client: &ClientInfo) {
     let limit = config.maxmemory_clients.bytes(config.maxmemory);
     if limit > 0 && clients.count_memory(client) as u64 > limit {
@@ -26,7 +26,8 @@ pub fn keep_to_limit(clients: &Clients, config: &Config, client: &ClientInfo) {
     }
 }
 
-/// The same for all clients. It catches what [`keep_to_limit`] does not: messages from other clients, and a new limit.
+/// The same for all clients. It catches what [`keep_to_limit`] does not: messages from other clients, and a
+/// new limit.
 pub fn keep_all_to_limit(clients: &Clients, config: &Config) {
     let limit = config.maxmemory_clients.bytes(config.maxmemory);
     if limit > 0 && of_all(clients) > limit {

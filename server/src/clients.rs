@@ -63,7 +63,8 @@ pub struct ClientInfo {
     pub replica_wait: ReplicaWait,
     /// Its wait for something to take, while it is blocked (BLPOP …).
     pub blocked: Mutex<Option<Arc<BlockedClient>>>,
-    /// How many channels and patterns it is subscribed to, by [`SubscriptionKind`](crate::pubsub::SubscriptionKind).
+    /// How many channels and patterns it is subscribed to, by
+    /// [`SubscriptionKind`](crate::pubsub::SubscriptionKind).
     pub subscription_counts: [AtomicUsize; 3],
     /// Whether it runs MONITOR.
     pub is_monitor: AtomicBool,
@@ -79,7 +80,8 @@ pub struct ClientInfo {
     pub killed: AtomicBool,
     /// Its socket, once a worker has the connection.
     pub socket: OnceLock<SocketObserver>,
-    /// Wakes the connection's task when `killed` was set, or when the task has something to do with its output.
+    /// Wakes the connection's task when `killed` was set, or when the task has something to do with its
+    /// output.
     pub wake: WakeSignal,
 }
 
@@ -112,7 +114,8 @@ impl ClientInfo {
         parts.into_iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum::<usize>() + self.mail.bytes()
     }
 
-    /// RESET: the settings of the connection are those of a new one. The name and version of the client's library stay, as in Redis.
+    /// RESET: the settings of the connection are those of a new one. The name and version of the client's
+    /// library stay, as in Redis.
     pub fn reset(&self) {
         self.name.lock().clear();
         self.database.store(0, Ordering::Relaxed);
@@ -127,8 +130,8 @@ impl ClientInfo {
             || self.subscription_counts.iter().any(|count| count.load(Ordering::Relaxed) > 0)
     }
 
-    /// Whether the client has disconnected, or is being disconnected. This asks the system, because the client's own task notices it
-    /// later.
+    /// Whether the client has disconnected, or is being disconnected. This asks the system, because the
+    /// client's own task notices it later.
     pub fn has_left(&self) -> bool {
         self.killed.load(Ordering::Acquire) || self.socket.get().is_some_and(SocketObserver::is_closed)
     }
@@ -140,7 +143,8 @@ impl ClientInfo {
     }
 }
 
-/// Memory that the name of a subscribed channel or pattern takes, with the client and in the node's table, bytes.
+/// Memory that the name of a subscribed channel or pattern takes, with the client and in the node's table,
+/// bytes.
 pub fn memory_of_name(name: &[u8]) -> usize {
     2 * (name.len() + size_of::<Box<[u8]>>()) + size_of::<Arc<ClientInfo>>()
 }
@@ -160,7 +164,8 @@ impl ReplicaWait {
         self.0.store(Self::REPLICAS, Ordering::Relaxed);
     }
 
-    /// Whether CLIENT UNBLOCK has ended the wait: `Some(true)` with an error, `Some(false)` as if it had timed out.
+    /// Whether CLIENT UNBLOCK has ended the wait: `Some(true)` with an error, `Some(false)` as if it had
+    /// timed out.
     pub fn is_ended(&self) -> Option<bool> {
         match self.0.load(Ordering::Relaxed) {
             Self::TIMED_OUT => Some(false),
@@ -181,8 +186,8 @@ impl ReplicaWait {
     }
 }
 
-/// Wakes one task. A signal that is sent while the task does not listen is kept; several signals count as one. Listening
-/// again costs next to nothing, and a connection does so between any two reads.
+/// Wakes one task. A signal that is sent while the task does not listen is kept; several signals count as
+/// one. Listening again costs next to nothing, and a connection does so between any two reads.
 #[derive(Debug, Default)]
 pub struct WakeSignal {
     is_sent: AtomicBool,
@@ -242,7 +247,8 @@ impl Clients {
         info
     }
 
-    /// Stands for the other nodes, when they ask this one to run commands. It is in no list, and cannot be killed.
+    /// Stands for the other nodes, when they ask this one to run commands. It is in no list, and cannot be
+    /// killed.
     pub fn unlisted(&self) -> Arc<ClientInfo> {
         let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
         self.new_client(nowhere, nowhere, platform::wall_clock_ms())
@@ -293,10 +299,12 @@ impl Clients {
         }
     }
 
-    /// Counts a client's memory again, unless it has disconnected. Returns that of all clients, bytes, as last counted for each.
+    /// Counts a client's memory again, unless it has disconnected. Returns that of all clients, bytes, as
+    /// last counted for each.
     pub fn count_memory(&self, client: &ClientInfo) -> usize {
         let bytes = client.memory_bytes();
-        // Several tasks may count the same client at the same time. Each subtracts the value that it has replaced.
+        // Several tasks may count the same client at the same time. Each subtracts the value that it has
+        // replaced.
         let counted = client.counted_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |before| {
             (before != DISCONNECTED).then_some(bytes)
         });

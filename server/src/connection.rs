@@ -1,9 +1,10 @@
-//! One client's connection: reads requests, runs them, and hands the output to the worker's reply gate. It runs as a
-//! task of one worker and never moves to another.
+//! One client's connection: reads requests, runs them, and hands the output to the worker's reply gate. It
+//! runs as a task of one worker and never moves to another.
 //!
-//! A connection that waits (for its output to be sent, for replicas, for the end of a pause) notices when its client
-//! disconnects. Its unsent output is bounded: above a limit no more of its commands are run. Its input is still read
-//! then, up to `client-query-buffer-limit`, because many clients send a whole pipeline before they read the first reply.
+//! A connection that waits (for its output to be sent, for replicas, for the end of a pause) notices when its
+//! client disconnects. Its unsent output is bounded: above a limit no more of its commands are run. Its input
+//! is still read then, up to `client-query-buffer-limit`, because many clients send a whole pipeline before
+//! they read the first reply.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -37,7 +38,8 @@ mod waiting;
 
 use unread::Unread;
 
-/// Room for each read while an incomplete request is waiting for its end, bytes; as in Redis (PROTO_IOBUF_LEN).
+/// Room for each read while an incomplete request is waiting for its end, bytes; as in Redis
+/// (PROTO_IOBUF_LEN).
 const READ_BYTES: usize = 16 * 1024;
 /// Room for each read otherwise, bytes: the size of the worker's shared buffer.
 const SHARED_BYTES: usize = 64 * 1024;
@@ -45,7 +47,8 @@ const SHARED_BYTES: usize = 64 * 1024;
 const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 /// The same for a client that has not shown the password: enough for a few errors.
 const UNAUTHENTICATED_OUTPUT_PAUSE_BYTES: usize = 4 * 1024;
-/// Most bytes that such a client may send without completing a command. A login needs two names and a password.
+/// Most bytes that such a client may send without completing a command. A login needs two names and a
+/// password.
 const UNAUTHENTICATED_QUERY_BYTES_MAX: usize = 64 * 1024;
 
 /// Serves a client until it disconnects, is killed or breaks the protocol.
@@ -82,7 +85,8 @@ struct Connection {
     outlet: Rc<Outlet>,
     session: Session,
     parser: RequestParser,
-    /// While this is empty, input is read into the worker's shared buffer, so that an idle connection needs no memory for it.
+    /// While this is empty, input is read into the worker's shared buffer, so that an idle connection needs
+    /// no memory for it.
     unread: Unread,
     /// Nothing more is read: the client has closed its side, or is being disconnected.
     input_is_over: bool,
@@ -128,8 +132,8 @@ impl Connection {
         self.drain_below(0).await
     }
 
-    /// Waits for input, or until another task wakes this one. The input is in `unread` or in the worker's shared
-    /// buffer, and must be run before this task waits for anything else.
+    /// Waits for input, or until another task wakes this one. The input is in `unread` or in the worker's
+    /// shared buffer, and must be run before this task waits for anything else.
     async fn event(&mut self) -> io::Result<Event> {
         let Self { worker, input, unread, session, .. } = self;
         let most = if session.authenticated { usize::MAX } else { READ_BYTES };
@@ -152,7 +156,8 @@ impl Connection {
         .await
     }
 
-    /// Runs all complete requests that were read. `false`: the connection is to be closed once its output is sent.
+    /// Runs all complete requests that were read. `false`: the connection is to be closed once its output is
+    /// sent.
     async fn run_unread(&mut self) -> io::Result<bool> {
         loop {
             let reason = self.run_requests();
@@ -167,7 +172,8 @@ impl Connection {
                     return Ok(true);
                 }
                 StopReason::Close => return Ok(false),
-                // The worker's other clients go first, and the reply gate writes the log and sends the replies.
+                // The worker's other clients go first, and the reply gate writes the log and sends the
+                // replies.
                 StopReason::EndOfTurn => tokio::task::yield_now().await,
                 StopReason::OutputIsFull => {
                     self.check_output_limit()?;
@@ -220,7 +226,8 @@ impl Connection {
                     }
                 }
                 StopReason::RetryAfter(released) => {
-                    // A client that closed its side earlier may still be reading replies, and this wait has an end.
+                    // A client that closed its side earlier may still be reading replies, and this wait has
+                    // an end.
                     let ends_with_client = !self.input_is_over;
                     let Some(()) = self.while_connected(released, ends_with_client).await? else {
                         return Ok(false);
@@ -265,8 +272,8 @@ impl Connection {
         Err(disconnected())
     }
 
-    /// Moves messages from other clients into the output, a little at a time. The rest stays in the mailbox, in memory
-    /// that it shares with other receivers.
+    /// Moves messages from other clients into the output, a little at a time. The rest stays in the mailbox,
+    /// in memory that it shares with other receivers.
     async fn take_in_mail(&mut self) -> io::Result<()> {
         while self.take_some_mail() {
             self.drain_below(OUTPUT_PAUSE_BYTES).await?;
@@ -274,7 +281,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Moves some messages into the output. `false`: there were none, or the client must take some of its output first.
+    /// Moves some messages into the output. `false`: there were none, or the client must take some of its
+    /// output first.
     fn take_some_mail(&mut self) -> bool {
         const MAIL_BYTES: usize = 64 << 10;
         let mail = &self.session.info.mail;
@@ -297,7 +305,8 @@ impl Connection {
             output.unpublished_bytes += published.memory_bytes();
             self.worker.gate.hold_message(lsn, published, Rc::downgrade(&self.outlet));
         }
-        // Also without a byte to send (CLIENT REPLY OFF): the gate has the log written up to what the client has changed.
+        // Also without a byte to send (CLIENT REPLY OFF): the gate has the log written up to what the client
+        // has changed.
         if output.pending() > 0 || output.first_held_lsn().is_some() {
             self.worker.gate.submit(&self.outlet);
         } else {
@@ -332,7 +341,8 @@ enum StopReason {
     OutputIsFull,
     /// The reply to the last request comes later.
     Later(LaterReply),
-    /// The next request, of this length in bytes, is blocked until there is something to take. It counts as run once it has its answer.
+    /// The next request, of this length in bytes, is blocked until there is something to take. It counts as
+    /// run once it has its answer.
     Blocked(Box<BlockedRequest>, usize),
     /// The next request may not run before this future ends (CLIENT PAUSE, a handover).
     RetryAfter(Delay),

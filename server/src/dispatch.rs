@@ -16,8 +16,8 @@ use crate::commands::{
 use crate::resp::Arguments;
 use crate::scripts::ScriptCommand;
 
-/// Whether the command reaches other nodes although it is not flagged as a write. PFCOUNT does, because it stores the
-/// count with the value.
+/// Whether the command reaches other nodes although it is not flagged as a write. PFCOUNT does, because it
+/// stores the count with the value.
 pub fn is_unflagged_write(id: CommandId) -> bool {
     id.spec().has(Flag::MayReplicate)
 }
@@ -31,13 +31,15 @@ pub enum Handler {
     Durable(DataHandler),
     /// As `Data`. The command may name more keys by patterns (SORT … GET), and locks their slots as it goes.
     Patterns(DataHandler),
-    /// HF.FENCED: runs the command in its arguments under the locks of the slots of its keys, if the given token holds the lock.
+    /// HF.FENCED: runs the command in its arguments under the locks of the slots of its keys, if the given
+    /// token holds the lock.
     Fenced,
     /// As `Data`. When there is nothing to take, the client is blocked.
     Blocking(&'static BlockingCommand),
     /// Runs under the locks of all slots.
     AllSlots(DataHandler),
-    /// Runs without a lock, and may visit slots one at a time. In a transaction it runs under the locks of all slots.
+    /// Runs without a lock, and may visit slots one at a time. In a transaction it runs under the locks of
+    /// all slots.
     SlotBySlot(DataHandler),
     /// As `SlotBySlot`, with access to the node and the client.
     NodeSlotBySlot(NodeHandler),
@@ -47,9 +49,11 @@ pub enum Handler {
     Node(NodeHandler),
     /// Run by `scripting`: under the locks of the slots of its keys, and of more slots as it goes.
     Script(ScriptCommand),
-    /// Run by `migrate.rs`: reads its keys under the locks of their slots, and deletes them when another server has answered.
+    /// Run by `migrate.rs`: reads its keys under the locks of their slots, and deletes them when another
+    /// server has answered.
     Migrate,
-    /// HF.ZPARTITION and HF.ZRESTORE, run by `partitioned`: check the key under the lock of its slot, and then ask other nodes.
+    /// HF.ZPARTITION and HF.ZRESTORE, run by `partitioned`: check the key under the lock of its slot, and
+    /// then ask other nodes.
     Partition,
     /// Run by `execute.rs` itself: the commands of transactions.
     Transaction,
@@ -70,8 +74,8 @@ impl Handler {
         )
     }
 
-    /// Whether the command may lock more slots than those of its keys. While it runs, no other command may hold one
-    /// slot and wait for another.
+    /// Whether the command may lock more slots than those of its keys. While it runs, no other command may
+    /// hold one slot and wait for another.
     pub fn may_lock_more_slots(self, arguments: Arguments<'_>) -> bool {
         match self {
             Self::Script(command) => command.runs(),
@@ -91,7 +95,8 @@ impl Handler {
     }
 }
 
-/// The handlers, in the order of [`CommandId`]. `build.rs` reads them from the command table, where each is its command's `function`.
+/// The handlers, in the order of [`CommandId`]. `build.rs` reads them from the command table, where each is
+/// its command's `function`.
 static HANDLERS: [Handler; CommandId::COUNT] = include!(concat!(env!("OUT_DIR"), "/handlers.rs"));
 
 /// The handler of a command.

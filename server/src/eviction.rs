@@ -1,5 +1,5 @@
-//! Evicts keys when the data exceed `maxmemory`, as `maxmemory-policy` says, choosing each from a few samples as Redis
-//! does. An eviction is logged like any deletion, so that replicas and restarts see the same.
+//! Evicts keys when the data exceed `maxmemory`, as `maxmemory-policy` says, choosing each from a few samples
+//! as Redis does. An eviction is logged like any deletion, so that replicas and restarts see the same.
 
 use std::sync::atomic::Ordering;
 
@@ -16,13 +16,14 @@ use crate::{platform, serve_blocked};
 
 /// Keys sampled for each one that is evicted (Redis: `maxmemory-samples`).
 const SAMPLES: usize = 5;
-/// Slots searched from a random one on. If all keys are in a few slots, none may be found there. Then the search goes
-/// on from the slot in which a key was found last.
+/// Slots searched from a random one on. If all keys are in a few slots, none may be found there. Then the
+/// search goes on from the slot in which a key was found last.
 const SLOTS_SEARCHED: u16 = 32;
 /// Random keys drawn from a slot to find one with an expiry, when only such keys may be evicted.
 const KEY_DRAWS: usize = 16;
-/// Keys evicted before one command, unless the command brings more bytes than these keys had. The command must not wait until all of
-/// the excess is evicted, but it must not make the data grow either. It may run as long as some keys are evicted.
+/// Keys evicted before one command, unless the command brings more bytes than these keys had. The command
+/// must not wait until all of the excess is evicted, but it must not make the data grow either. It may run as
+/// long as some keys are evicted.
 const KEYS_PER_COMMAND: usize = 64;
 /// The most keys evicted before one command, however many bytes it brings.
 const KEYS_PER_COMMAND_MAX: usize = 1 << 16;
@@ -35,7 +36,8 @@ struct Candidate {
     urgency: u64,
 }
 
-/// Evicts keys while the data are over the limit. Returns whether the command that needs the memory, and brings `new_bytes`, may run.
+/// Evicts keys while the data are over the limit. Returns whether the command that needs the memory, and
+/// brings `new_bytes`, may run.
 pub fn make_room(
     node: &Node,
     config: &Config,
@@ -63,7 +65,8 @@ fn evict(
     let mut freed = 0;
     for evicted in 0..KEYS_PER_COMMAND_MAX {
         let is_enough = evicted >= KEYS_PER_COMMAND && freed >= new_bytes;
-        // Closed slots belong to another master, now or soon. The command waits, or is refused for that reason.
+        // Closed slots belong to another master, now or soon. The command waits, or is refused for that
+        // reason.
         if is_enough || !node.is_over_memory(config) || !node.store.slots().are_open_to_commands() {
             return true;
         }
@@ -139,7 +142,8 @@ fn sample(node: &Node, policy: MaxmemoryPolicy, now_ms: u64, rng: &mut fastrand:
             let drawn = if count > 1 { rng.usize(..count) } else { 0 };
             let (database, keyspace) = held.databases().filter(has_some).nth(drawn)?;
             let mut draw = |_| keyspace.random_key(rng, now_ms);
-            // A directory takes hardly any memory. Without it, the members of the set would be lost on all masters.
+            // A directory takes hardly any memory. Without it, the members of the set would be lost on all
+            // masters.
             let fits = |key: &&[u8]| {
                 (!only_volatile || keyspace.expiry_ms(key).is_some())
                     && !is_partitioned(keyspace.peek(key, now_ms))

@@ -1,8 +1,9 @@
-//! Runs one request: checks whether it may run, locks the slots of its keys, calls its handler, appends its record to
-//! the log, and notes the LSN that its reply waits for. The modules are in layer order, lowest first.
+//! Runs one request: checks whether it may run, locks the slots of its keys, calls its handler, appends its
+//! record to the log, and notes the LSN that its reply waits for. The modules are in layer order, lowest
+//! first.
 //!
-//! This code runs for every request. So what only few requests need is behind one cheap question, in a function of its own that is marked
-//! `cold` or `inline(never)`. Then it costs the others hardly anything.
+//! This code runs for every request. So what only few requests need is behind one cheap question, in a
+//! function of its own that is marked `cold` or `inline(never)`. Then it costs the others hardly anything.
 
 /// What the connection's task does after a request.
 mod outcome;
@@ -97,7 +98,8 @@ pub fn run_request(
         match &mut outcome {
             Outcome::Later(later) => later.is_wanted = false,
             Outcome::Blocked(waiting) => waiting.is_wanted = false,
-            // SUBSCRIBE and its relatives are confirmed even to a client that wants no replies, because it gets the messages, too.
+            // SUBSCRIBE and its relatives are confirmed even to a client that wants no replies, because it
+            // gets the messages, too.
             _ if !is_refused && row.is_some_and(|(id, _)| changes_subscriptions(id.spec())) => {}
             _ => output.truncate(start),
         }
@@ -112,8 +114,8 @@ fn changes_subscriptions(spec: &CommandSpec) -> bool {
     spec.has(Flag::Pubsub) && spec.has(Flag::AllowSubscribed)
 }
 
-/// Counts a command that has run, and shows it in SLOWLOG, LATENCY and MONITOR. SLOWLOG shows a client that is blocked now when
-/// it is served.
+/// Counts a command that has run, and shows it in SLOWLOG, LATENCY and MONITOR. SLOWLOG shows a client that
+/// is blocked now when it is served.
 fn count_call(
     node: &Node,
     session: &mut Session,
@@ -170,8 +172,8 @@ fn run(
     }
 }
 
-/// Answers with an error. `was_called`: the command's handler refused, not a check before it. An error tells something
-/// about the slots, too, so it waits for `shown_lsn` like any other reply.
+/// Answers with an error. `was_called`: the command's handler refused, not a check before it. An error tells
+/// something about the slots, too, so it waits for `shown_lsn` like any other reply.
 #[inline(never)]
 fn refuse(
     node: &Arc<Node>,

@@ -1,6 +1,6 @@
-//! Libraries of functions (FUNCTION LOAD), and the first line in which a script or library describes itself. Libraries
-//! are stored in the slots, in the system's database. So a library that was loaded on a master is also on its replicas,
-//! and survives restarts and failovers.
+//! Libraries of functions (FUNCTION LOAD), and the first line in which a script or library describes itself.
+//! Libraries are stored in the slots, in the system's database. So a library that was loaded on a master is
+//! also on its replicas, and survives restarts and failovers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,8 +44,8 @@ impl ScriptFlags {
         all.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name)
     }
 
-    /// Reads the flags in a script's first line, and returns them with the rest of the script. `None`: there is no such
-    /// line, and the script runs as before Redis 7.
+    /// Reads the flags in a script's first line, and returns them with the rest of the script. `None`: there
+    /// is no such line, and the script runs as before Redis 7.
     ///
     /// # Errors
     /// When the line is malformed, or names an unknown engine, option or flag.

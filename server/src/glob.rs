@@ -1,9 +1,10 @@
-//! Patterns with `*`, `?`, `[a-z]`, `[^a-z]` and `\`, as KEYS, the scans and CONFIG GET take them (Redis: `stringmatchlen`).
+//! Patterns with `*`, `?`, `[a-z]`, `[^a-z]` and `\`, as KEYS, the scans and CONFIG GET take them (Redis:
+//! `stringmatchlen`).
 
 /// Whether `text` matches `pattern`.
 ///
-/// An asterisk takes as little as possible, one byte more at each try. Only the last asterisk ever has to be tried
-/// again, so the work is bounded by the product of the two lengths.
+/// An asterisk takes as little as possible, one byte more at each try. Only the last asterisk ever has to be
+/// tried again, so the work is bounded by the product of the two lengths.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     if text.is_empty() {
         // As in Redis, only an empty pattern and a single `*` match an empty text.
@@ -44,7 +45,8 @@ fn match_byte(pattern: &[u8], at: usize, byte: u8) -> Option<usize> {
     }
 }
 
-/// Matches a byte with a class. `at` is behind its opening bracket. A class that is never closed ends with the pattern.
+/// Matches a byte with a class. `at` is behind its opening bracket. A class that is never closed ends with
+/// the pattern.
 fn match_class(pattern: &[u8], mut at: usize, byte: u8) -> Option<usize> {
     let negated = pattern.get(at) == Some(&b'^');
     at += usize::from(negated);

@@ -1,5 +1,6 @@
-//! Stops a node without costing its clients a write. A master hands over to its freshest replica first, and stays until
-//! its clients have moved there. A replica leaves the in-sync set, so that its master does not wait for it.
+//! Stops a node without costing its clients a write. A master hands over to its freshest replica first, and
+//! stays until its clients have moved there. A replica leaves the in-sync set, so that its master does not
+//! wait for it.
 
 use holdfast_cluster::view::{Health, NodeView};
 use holdfast_replication::{FailoverMode, Handle};
@@ -11,16 +12,18 @@ use crate::platform;
 const CHECK_PERIOD_MS: u64 = 10;
 /// After this time a handover that has not begun is asked for again.
 const ASK_AGAIN_MS: u64 = 1000;
-/// After a refusal the handover is asked for again after this time. A replica that has just started again is refused at first.
+/// After a refusal the handover is asked for again after this time. A replica that has just started again is
+/// refused at first.
 const ASK_AGAIN_AFTER_REFUSAL_MS: u64 = 100;
-/// How long all replicas may be away before the handover is given up. A replica may be starting again. The successor
-/// disconnects when it has become master, and this node may learn of that a moment later.
+/// How long all replicas may be away before the handover is given up. A replica may be starting again. The
+/// successor disconnects when it has become master, and this node may learn of that a moment later.
 const SUCCESSOR_AWAY_MS_MAX: u64 = 1000;
 /// When no client was redirected for this time, all clients know the new master.
 const QUIET_MS: u64 = 300;
 /// The longest wait for clients to move. Some never learn of the new master.
 const REDIRECT_MS_MAX: u64 = 3000;
-/// The longest wait for the metadata group to take this node out of the in-sync set. The group may have no leader.
+/// The longest wait for the metadata group to take this node out of the in-sync set. The group may have no
+/// leader.
 const LEAVE_SET_MS_MAX: u64 = 1000;
 
 /// Hands a master's slots over to a replica. Does nothing on a node that serves no slots.
@@ -58,8 +61,9 @@ fn successor_is_there(cluster: &Handle) -> Option<bool> {
     view.nodes.iter().filter(may_lead).map(is_there).max()
 }
 
-/// Waits until another node is master. Fails with the reason when that will not happen. A refusal is not final, because a replica that has
-/// just started again can take over a moment later. `refusal` is the last one.
+/// Waits until another node is master. Fails with the reason when that will not happen. A refusal is not
+/// final, because a replica that has just started again can take over a moment later. `refusal` is the last
+/// one.
 async fn until_replaced(cluster: &Handle, refusal: &mut Option<String>) -> Result<(), String> {
     if successor_is_there(cluster).is_none() {
         return Err("it has no replica that may take over".into());
@@ -94,8 +98,8 @@ async fn redirect_clients(node: &Node, mut redirected: u64) {
     }
 }
 
-/// Leaves the in-sync set, so that the master does not wait for acknowledgements that will not come. It is the last
-/// thing that a node does while its bus runs.
+/// Leaves the in-sync set, so that the master does not wait for acknowledgements that will not come. It is
+/// the last thing that a node does while its bus runs.
 pub async fn leave_in_sync_set(node: &Node) {
     let Some(cluster) = &node.cluster else { return };
     match platform::within_ms(LEAVE_SET_MS_MAX, cluster.leave_in_sync_set()).await {

@@ -1,5 +1,5 @@
-//! Limits what the commands of one transaction or script may add together. Their changes reach the log all at once, so until the last command
-//! is done all records stay in memory, and no key can be evicted.
+//! Limits what the commands of one transaction or script may add together. Their changes reach the log all at
+//! once, so until the last command is done all records stay in memory, and no key can be evicted.
 
 use holdfast_ids::SlotId;
 use holdfast_storage::slots::LockedSlots;
@@ -12,8 +12,8 @@ use crate::resp::Arguments;
 
 /// Most bytes of records, besides what the request itself has.
 const RECORD_BYTES_MAX: usize = 512 << 20;
-/// While the data exceed `maxmemory`, the commands may still add this part of it, besides a few times what the request itself has. So a
-/// transaction that began with enough memory is nearly never left half done.
+/// While the data exceed `maxmemory`, the commands may still add this part of it, besides a few times what
+/// the request itself has. So a transaction that began with enough memory is nearly never left half done.
 const EXCESS_PART: u64 = 16;
 const REQUEST_TIMES: usize = 4;
 

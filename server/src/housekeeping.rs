@@ -1,5 +1,5 @@
-//! Background work of the node: deletes expired keys, measures memory and rates, closes idle clients, looks for damage
-//! on disk, and takes checkpoints when the log has grown.
+//! Background work of the node: deletes expired keys, measures memory and rates, closes idle clients, looks
+//! for damage on disk, and takes checkpoints when the log has grown.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -48,7 +48,8 @@ pub async fn expire_keys(node: Arc<Node>) {
     }
 }
 
-/// Goes through the slots from `first` on until all were seen or the time is used up. Returns the slot to go on with.
+/// Goes through the slots from `first` on until all were seen or the time is used up. Returns the slot to go
+/// on with.
 fn expire_for_a_while(node: &Node, scratch: &mut Scratch, first: u16, due: &mut Vec<Box<[u8]>>) -> u16 {
     let deadline_us = platform::monotonic_us() + EXPIRY_BUDGET_US;
     let events = Recorder::new(&node.config.snapshot());
@@ -143,7 +144,8 @@ pub async fn once_a_second(node: Arc<Node>) {
     }
 }
 
-/// Evicts keys as `maxmemory-policy` says even while no client writes, because `maxmemory` may have been lowered.
+/// Evicts keys as `maxmemory-policy` says even while no client writes, because `maxmemory` may have been
+/// lowered.
 fn keep_to_maxmemory(node: &Node) {
     const BUDGET_MS: u64 = 10;
     let config = node.config.snapshot();
@@ -232,7 +234,8 @@ fn close_idle_clients(node: &Node) {
     }
 }
 
-/// Takes the checkpoints that were asked for, one at a time. All requests that come during a checkpoint lead to one more.
+/// Takes the checkpoints that were asked for, one at a time. All requests that come during a checkpoint lead
+/// to one more.
 pub async fn take_checkpoints(node: Arc<Node>, mut wanted: UnboundedReceiver<&'static str>) {
     while let Some(reason) = wanted.recv().await {
         while wanted.try_recv().is_ok() {}

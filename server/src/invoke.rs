@@ -74,7 +74,8 @@ fn call_any_handler(
                 (_, true) => Next::Reply,
             })
         }
-        // `execute.rs` runs these. One that gets here was called where it cannot run: MIGRATE in a transaction.
+        // `execute.rs` runs these. One that gets here was called where it cannot run: MIGRATE in a
+        // transaction.
         Handler::Script(_) | Handler::Migrate | Handler::Partition => Err(CommandError::NotInTransaction),
         // Of these only UNWATCH can be queued. The keys are unwatched when the transaction ends.
         Handler::Transaction => {
@@ -117,8 +118,8 @@ fn fenced(node: &Arc<Node>, context: &mut DataContext<'_, '_>) -> CommandResult 
     run(context)
 }
 
-/// Deletes the expired keys among the declared ones, so that the command does not find them, and the log has their
-/// deletion.
+/// Deletes the expired keys among the declared ones, so that the command does not find them, and the log has
+/// their deletion.
 #[inline]
 pub fn expire_declared(
     data: &mut LockedSlots<'_>,
@@ -138,9 +139,9 @@ fn delete_expired(
     arguments: Arguments<'_>,
     node: &Node,
 ) {
-    // A write was admitted, so it deletes them in any case, even if the disk has become full since. Otherwise it would
-    // treat an expired key as missing, and log a change that does not fit the stored value. A read does not write to
-    // the log while writes are held back.
+    // A write was admitted, so it deletes them in any case, even if the disk has become full since. Otherwise
+    // it would treat an expired key as missing, and log a change that does not fit the stored value. A read
+    // does not write to the log while writes are held back.
     let is_held_back = spec.has(Flag::Readonly) && node.pause.is_on();
     let may_delete = spec.has(Flag::Write) || node.may_expire() && !is_held_back;
     if !may_delete || !data.may_change() {
@@ -176,8 +177,8 @@ pub fn check_writable(node: &Node, spec: &CommandSpec, config: &Config) -> Comma
     Ok(())
 }
 
-/// Whether a command in a cluster got its slots while this node was the master. If the node has become a replica since, it closes the slots only when
-/// the command has ended.
+/// Whether a command in a cluster got its slots while this node was the master. If the node has become a
+/// replica since, it closes the slots only when the command has ended.
 fn began_as_master(node: &Node, data: &LockedSlots<'_>) -> bool {
     node.cluster.is_some() && data.may_change()
 }

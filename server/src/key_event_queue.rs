@@ -1,5 +1,5 @@
-//! Messages that no client's request caused: a key has expired, or was evicted. They wait here for a worker, which
-//! sends them when the log is safe up to the change that they tell of.
+//! Messages that no client's request caused: a key has expired, or was evicted. They wait here for a worker,
+//! which sends them when the log is safe up to the change that they tell of.
 
 use std::sync::{Arc, OnceLock};
 
@@ -27,7 +27,8 @@ impl Publication {
     }
 }
 
-/// The LSN that must be safe before the message is sent, how often the log had been truncated when it was written, and the message.
+/// The LSN that must be safe before the message is sent, how often the log had been truncated when it was
+/// written, and the message.
 pub type QueuedPublication = (Lsn, u64, Publication);
 
 /// The waiting messages of one node.

@@ -1,5 +1,6 @@
-//! Messages about keys (`notify-keyspace-events`). They say in Redis's words what happened to a key, on the channels
-//! `__keyspace@<database>__:<key>` and `__keyevent@<database>__:<event>`. Only clients of this node get them, as in Redis.
+//! Messages about keys (`notify-keyspace-events`). They say in Redis's words what happened to a key, on the
+//! channels `__keyspace@<database>__:<key>` and `__keyevent@<database>__:<event>`. Only clients of this node
+//! get them, as in Redis.
 
 use std::cell::RefCell;
 
@@ -49,8 +50,8 @@ impl Recorder {
         wanted.are_sent().then(|| Self { wanted, state: RefCell::default() })
     }
 
-    /// As [`Self::new`], in memory that is kept for many requests. Nearly always the configuration asks for no messages, and then there
-    /// is nothing to create and to drop.
+    /// As [`Self::new`], in memory that is kept for many requests. Nearly always the configuration asks for
+    /// no messages, and then there is nothing to create and to drop.
     #[inline]
     pub fn for_next_request(&mut self, config: &Config) -> Option<&Self> {
         *self = Self::new(config)?;
@@ -161,7 +162,8 @@ impl Recorder {
             Mutation::SetString { .. } | Mutation::SpliceString { .. }
                 if matches!(command, Some(CommandId::Pfcount | CommandId::Pfdebug)) =>
             {
-                // These commands store a count, or another form of the same elements. Redis sends no event for that.
+                // These commands store a count, or another form of the same elements. Redis sends no event
+                // for that.
                 return;
             }
             Mutation::SetString { .. } | Mutation::SetInteger { .. } | Mutation::SpliceString { .. } => {

@@ -1,5 +1,5 @@
-//! What holdfast's clients use: the Redis protocol, configuration, commands, connections. The modules are in layer
-//! order, lowest first. A module uses only modules above it in this list.
+//! What holdfast's clients use: the Redis protocol, configuration, commands, connections. The modules are in
+//! layer order, lowest first. A module uses only modules above it in this list.
 
 /// Clocks, sleep, sockets, the configuration file, facts about the process.
 pub mod platform;

@@ -17,8 +17,8 @@ use crate::worker::{Accepted, ConnectedClient};
 /// Binds a port on every address of `bind`. `option` is the name of the directive that the port comes from.
 ///
 /// # Errors
-/// When an address cannot be bound. An address that begins with `-` is optional, as in Redis: if the machine does not
-/// have it, it is skipped with a log line.
+/// When an address cannot be bound. An address that begins with `-` is optional, as in Redis: if the machine
+/// does not have it, it is skipped with a log line.
 pub fn bind(addresses: &[String], port: u16, backlog: i32, option: &str) -> Result<Vec<Bound>, String> {
     let mut listeners = Vec::new();
     for address in addresses {
@@ -85,7 +85,8 @@ pub fn accept_nodes(workers: Vec<UnboundedSender<Accepted>>) -> impl Fn(BusConne
     }
 }
 
-/// Accepts connections until the task is dropped, and gives each to the next worker. With `tls` clients must speak TLS.
+/// Accepts connections until the task is dropped, and gives each to the next worker. With `tls` clients must
+/// speak TLS.
 pub async fn accept(
     node: Arc<Node>,
     listener: Bound,

@@ -1,4 +1,5 @@
-//! The node's own log: where it is written, in which format, and how much of it. The level can be changed while the node runs.
+//! The node's own log: where it is written, in which format, and how much of it. The level can be changed
+//! while the node runs.
 
 /// The format of a line.
 mod lines;
@@ -20,7 +21,8 @@ use lines::Lines;
 /// Changes the level. There is one log per process.
 static RELOAD: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
-/// openraft logs each message that it sends. These lines are left out, because holdfast logs the results itself.
+/// openraft logs each message that it sends. These lines are left out, because holdfast logs the results
+/// itself.
 fn filter(level: LogLevel) -> Targets {
     let (own, raft) = match level {
         LogLevel::Debug => (LevelFilter::DEBUG, LevelFilter::INFO),
@@ -52,7 +54,8 @@ pub fn start(config: &Config) -> Result<(), String> {
     let output = tracing_subscriber::fmt::layer()
         .with_target(false)
         .with_ansi(false)
-        // Otherwise tracing would report a failed write on standard error, and end the process when that is on the same full disk.
+        // Otherwise tracing would report a failed write on standard error, and end the process when that is
+        // on the same full disk.
         .log_internal_errors(false)
         .with_writer(writer);
     let for_journal = !to_file && lines::go_to_journal();

@@ -1,5 +1,5 @@
-//! Messages for a client that answer none of its requests: published ones, notifications, MONITOR's lines. They wait here until the
-//! client's own task writes them between its replies.
+//! Messages for a client that answer none of its requests: published ones, notifications, MONITOR's lines.
+//! They wait here until the client's own task writes them between its replies.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -48,8 +48,8 @@ impl Mailbox {
         {
             let Messages { bytes, starts } = &*messages;
             taken += bytes.len();
-            // A notification of a changed key (CLIENT TRACKING) cannot be sent in RESP2, where it would be taken for a
-            // reply. It was written before the client switched to RESP2.
+            // A notification of a changed key (CLIENT TRACKING) cannot be sent in RESP2, where it would be
+            // taken for a reply. It was written before the client switched to RESP2.
             if protocol == Protocol::Resp2 && bytes.starts_with(b">2\r\n") {
                 continue;
             }

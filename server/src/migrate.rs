@@ -1,12 +1,13 @@
-//! MIGRATE host port key|"" database timeout [COPY] [REPLACE] [AUTH password] [AUTH2 user password] [KEYS key…]: sends
-//! keys to another server, a redis-server or a holdfast, as any client would.
+//! MIGRATE host port key|"" database timeout [COPY] [REPLACE] [AUTH password] [AUTH2 user password] [KEYS
+//! key…]: sends keys to another server, a redis-server or a holdfast, as any client would.
 //!
 //! 1. Reads the keys under the locks of their slots, and watches them as WATCH does.
 //! 2. Sends a RESTORE for each key to the other server, with no slot held.
-//! 3. Deletes each key that the other server has taken. A key that was changed since step 1 stays, and the client is told. It is also told
-//!    when a key was deleted since then: the other server has it again.
+//! 3. Deletes each key that the other server has taken. A key that was changed since step 1 stays, and the
+//!    client is told. It is also told when a key was deleted since then: the other server has it again.
 //!
-//! If this node stops or its client disconnects in between, both servers may have a key, as after a network error in Redis.
+//! If this node stops or its client disconnects in between, both servers may have a key, as after a network
+//! error in Redis.
 
 /// The connection to the other server.
 mod target;
@@ -43,7 +44,8 @@ const TIMEOUT_MS: u64 = 1000;
 const SENT_KEYS: usize = 100;
 const SENT_BYTES: usize = 1 << 20;
 
-/// The most bytes of payloads that are being sent at a time. A single MIGRATE may have more while there is no other.
+/// The most bytes of payloads that are being sent at a time. A single MIGRATE may have more while there is no
+/// other.
 const BYTES_MAX: usize = 512 << 20;
 
 /// The client's request, without its keys.
@@ -119,7 +121,8 @@ struct Migration {
 impl Drop for Migration {
     fn drop(&mut self) {
         if !self.is_finished && !self.request.copies {
-            // The client has disconnected. Keys that the other server has taken are deleted here, so that they do not exist twice.
+            // The client has disconnected. Keys that the other server has taken are deleted here, so that
+            // they do not exist twice.
             let mut scratch = Scratch::default();
             for entry in self.entries.iter().filter(|entry| entry.is_taken) {
                 if let Err(error) = self.delete(entry, &mut scratch) {
@@ -196,8 +199,9 @@ pub fn command(
     })))
 }
 
-/// If the key's slot is marked as migrating to the target node (CLUSTER SETSLOT … MIGRATING), the whole slot is moved at once, so
-/// that it is never in two places. `redis-cli --cluster reshard` then finds no more keys in it. `None`: the slot has no such mark.
+/// If the key's slot is marked as migrating to the target node (CLUSTER SETSLOT … MIGRATING), the whole slot
+/// is moved at once, so that it is never in two places. `redis-cli --cluster reshard` then finds no more keys
+/// in it. `None`: the slot has no such mark.
 fn move_marked_slot(
     node: &Arc<Node>,
     session: &Session,
@@ -261,8 +265,8 @@ impl Migration {
         refused
     }
 
-    /// Waits until what was read is acknowledged. Another server may only see what this node's own clients may see, not
-    /// a change that a failover could take back.
+    /// Waits until what was read is acknowledged. Another server may only see what this node's own clients
+    /// may see, not a change that a failover could take back.
     async fn until_acknowledged(&self) -> CommandResult {
         const CHECK_PERIOD_MS: u64 = 1;
         let (log, (lsn, truncations)) = (self.node.store.log(), self.shown);
@@ -331,9 +335,9 @@ impl Migration {
         Answer { bytes, lsn, truncations }
     }
 
-    /// Deletes a key that the other server has, and returns the LSN that the answer must wait for. `None`: the other server
-    /// does not have what is here, because a client has changed or deleted the key since it was sent, or because this node may no
-    /// longer change it. What is here stays.
+    /// Deletes a key that the other server has, and returns the LSN that the answer must wait for. `None`:
+    /// the other server does not have what is here, because a client has changed or deleted the key since it
+    /// was sent, or because this node may no longer change it. What is here stays.
     fn delete(&self, entry: &KeyToSend, scratch: &mut Scratch) -> Result<Option<Lsn>, AppendError> {
         let (node, now_ms) = (&self.node, platform::wall_clock_ms());
         let events = Recorder::new(&node.config.snapshot());
@@ -349,7 +353,8 @@ impl Migration {
             return Ok(None);
         }
         if !data.keyspace(&entry.key).contains(&entry.key, now_ms) {
-            // A key that has expired expires there, too. One that a client has deleted meanwhile exists there again.
+            // A key that has expired expires there, too. One that a client has deleted meanwhile exists there
+            // again.
             let has_expired = entry.expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms);
             let is_gone = has_expired || !entry.has_changed.load(Ordering::Acquire);
             return Ok(is_gone.then(|| data.newest_lsn()));

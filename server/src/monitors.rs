@@ -44,7 +44,8 @@ impl Monitors {
         }
     }
 
-    /// Shows a request, without passwords, to all of them. A client that has more than `hard_bytes` unread is disconnected (0: no limit).
+    /// Shows a request, without passwords, to all of them. A client that has more than `hard_bytes` unread is
+    /// disconnected (0: no limit).
     pub fn show(&self, request: Arguments<'_>, session: &Session, by_script: bool, hard_bytes: usize) {
         let now_us = platform::wall_clock_us();
         let (database, hidden) = (session.database().0, secrets::password_positions(request));

@@ -109,7 +109,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node over an open store. A message to `checkpoint_wanted` asks for a checkpoint, and gives the reason.
+    /// A node over an open store. A message to `checkpoint_wanted` asks for a checkpoint, and gives the
+    /// reason.
     pub fn new(
         store: Arc<Store>,
         config: SharedConfig,
@@ -175,7 +176,8 @@ impl Node {
         !self.config.snapshot().requirepass.is_empty()
     }
 
-    /// Whether this is the node's password, compared in constant time. Any password is right where none is set.
+    /// Whether this is the node's password, compared in constant time. Any password is right where none is
+    /// set.
     pub fn password_is(&self, password: &[u8]) -> bool {
         let config = self.config.snapshot();
         config.requirepass.is_empty()
@@ -184,8 +186,8 @@ impl Node {
 
     /// The position of the log that a reply waits for.
     pub fn ack_level(&self) -> AckLevel {
-        // In a cluster `write-ack` is part of what counts as committed, so that a change of it weakens no write that is
-        // waiting. Without a cluster there is no in-sync set.
+        // In a cluster `write-ack` is part of what counts as committed, so that a change of it weakens no
+        // write that is waiting. Without a cluster there is no in-sync set.
         match self.cluster {
             Some(_) => AckLevel::Committed,
             None => self.config.snapshot().local_ack_level(),
@@ -206,7 +208,8 @@ impl Node {
         }
     }
 
-    /// A number higher than all before. Of several blocked clients the one with the lowest number is served first.
+    /// A number higher than all before. Of several blocked clients the one with the lowest number is served
+    /// first.
     pub fn next_queue_number(&self) -> u64 {
         self.queue_numbers.fetch_add(1, Ordering::Relaxed)
     }
@@ -221,8 +224,8 @@ impl Node {
         self.cluster.as_ref().or(self.standalone.as_ref().map(|standalone| &standalone.handle))
     }
 
-    /// Whether this node deletes expired keys: a master does, while its log takes records. A replica only hides them
-    /// until its master has deleted them.
+    /// Whether this node deletes expired keys: a master does, while its log takes records. A replica only
+    /// hides them until its master has deleted them.
     pub fn may_expire(&self) -> bool {
         !self.is_replica() && matches!(self.store.log().health(), LogHealth::Good)
     }

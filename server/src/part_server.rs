@@ -1,6 +1,7 @@
-//! Answers questions about the parts of partitioned sorted sets that this node has. They are requests that run like those of any client, in the
-//! database of the parts. A reply is sent when everything that it shows is as safe as `write-ack` demands. Each worker has one such server: it
-//! answers other nodes, and the worker's own clients.
+//! Answers questions about the parts of partitioned sorted sets that this node has. They are requests that
+//! run like those of any client, in the database of the parts. A reply is sent when everything that it shows
+//! is as safe as `write-ack` demands. Each worker has one such server: it answers other nodes, and the
+//! worker's own clients.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -26,8 +27,8 @@ use crate::session::Session;
 
 /// No more frames are read from a connection while the replies to this many wait.
 const FRAMES_WAITING: usize = 64;
-/// After this many bytes of replies, the remaining requests of a frame do not run, and the asking node sends them again. It also limits the
-/// replies that wait, not counting those to the newest frame.
+/// After this many bytes of replies, the remaining requests of a frame do not run, and the asking node sends
+/// them again. It also limits the replies that wait, not counting those to the newest frame.
 const REPLIES_BYTES_MAX: usize = 64 << 20;
 /// The log is looked at again after this time, even if no position has moved.
 const CHECK_MS: u64 = 50;
@@ -61,7 +62,8 @@ impl PartServer {
         Rc::new(Self { node, scratch, asker, log_moved })
     }
 
-    /// Serves another node until it closes the connection. If a reply can no longer be sent, the connection is closed without it.
+    /// Serves another node until it closes the connection. If a reply can no longer be sent, the connection
+    /// is closed without it.
     pub async fn serve(self: Rc<Self>, connection: BusConnection) {
         let BusConnection { peer, mut reader, mut writer, .. } = match adopt(connection) {
             Ok(connection) => connection,
@@ -74,8 +76,9 @@ impl PartServer {
         }
     }
 
-    /// Runs the requests of each frame, and sends their replies. While replies with this many bytes wait, for the log or for the other node, one more
-    /// frame runs at most. Returns `false` after a frame that cannot be read.
+    /// Runs the requests of each frame, and sends their replies. While replies with this many bytes wait, for
+    /// the log or for the other node, one more frame runs at most. Returns `false` after a frame that cannot
+    /// be read.
     async fn serve_frames(
         &self,
         reader: &mut FrameReader<impl AsyncRead + Unpin>,
@@ -156,7 +159,8 @@ impl PartServer {
                 Some(Outcome::Done) => Some(CommandError::Text(
                     "ERR the members are too long for one reply: ask for fewer".into(),
                 )),
-                // The request has not run. The asking node sends it again, and the other requests do not wait for that.
+                // The request has not run. The asking node sends it again, and the other requests do not wait
+                // for that.
                 _ => Some(CommandError::TryAgain),
             };
             if let Some(refusal) = refusal {
@@ -172,9 +176,10 @@ impl PartServer {
         Some(())
     }
 
-    /// Waits until everything that the replies show is acknowledged. `false`: that will never be, because this node was replaced or its log
-    /// has failed. Also `false` after `patience_ms`, because no command waits longer for its answer. The other node may have closed the
-    /// connection by then, and this one does not notice that while too many replies wait.
+    /// Waits until everything that the replies show is acknowledged. `false`: that will never be, because
+    /// this node was replaced or its log has failed. Also `false` after `patience_ms`, because no command
+    /// waits longer for its answer. The other node may have closed the connection by then, and this one does
+    /// not notice that while too many replies wait.
     async fn is_acknowledged(&self, replies: &Replies, patience_ms: u64) -> bool {
         let log = self.node.store.log();
         if log.positions().written_lsn() < replies.lsn {
@@ -207,8 +212,8 @@ impl OwnParts for Rc<PartServer> {
     fn answer(&self, requests: Vec<u8>) -> Answers {
         let this = self.clone();
         Box::pin(async move {
-            // Lets the worker first send the command's requests for other nodes, so that they work at the same time. The task that sends them
-            // yields, too, but later, and tokio wakes the last one first.
+            // Lets the worker first send the command's requests for other nodes, so that they work at the
+            // same time. The task that sends them yields, too, but later, and tokio wakes the last one first.
             tokio::task::yield_now().await;
             let replies = this.run(&requests).await.ok_or(Lost::Unsent)?;
             if !this.is_acknowledged(&replies, patience_ms(&this.node)).await {

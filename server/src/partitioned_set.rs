@@ -1,6 +1,7 @@
-//! FORMAT: how a partitioned sorted set is stored. The client's key has a directory in place of members. The members are in parts, which are
-//! ordinary sorted sets. Each part is in a slot of its own, in a database that no client can select. So all of it is logged, replicated and
-//! moved with its slots like any other data.
+//! FORMAT: how a partitioned sorted set is stored. The client's key has a directory in place of members. The
+//! members are in parts, which are ordinary sorted sets. Each part is in a slot of its own, in a database
+//! that no client can select. So all of it is logged, replicated and moved with its slots like any other
+//! data.
 //!
 //! ```text
 //! in the slot and database of the key
@@ -16,10 +17,11 @@
 //! tag     the lowest decimal number that hashes to the slot
 //! ```
 //!
-//! A command for a part is refused if the part is not open. So a directory that a node remembers has no effect after the set was deleted.
+//! A command for a part is refused if the part is not open. So a directory that a node remembers has no
+//! effect after the set was deleted.
 //!
-//! Clients cannot store the score -0: it becomes 0 (`stored` in `commands/sorted_sets/range.rs`, and RESTORE). So no member of a client's set
-//! is taken for a directory.
+//! Clients cannot store the score -0: it becomes 0 (`stored` in `commands/sorted_sets/range.rs`, and
+//! RESTORE). So no member of a client's set is taken for a directory.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -100,7 +102,8 @@ impl SetId {
     }
 }
 
-/// Shows the keys that name sets, among these keys of a slot. Further names are left out. An expired key counts until it is deleted.
+/// Shows the keys that name sets, among these keys of a slot. Further names are left out. An expired key
+/// counts until it is deleted.
 pub fn for_each_name(keys: &Keyspace, mut show: impl FnMut(SetId, &[u8])) {
     keys.for_each(|key, value, _| {
         if let Some(Directory { id, is_alias: false, .. }) = Directory::of_value(Some(value)) {
@@ -153,8 +156,9 @@ impl Directory {
         }
     }
 
-    /// The slot of a part. The parts are at equal distances, so that masters with equally many slots have equally many parts. The first one is
-    /// not near the borders between such masters. Its exact slot depends on the id, so that different sets use different slots.
+    /// The slot of a part. The parts are at equal distances, so that masters with equally many slots have
+    /// equally many parts. The first one is not near the borders between such masters. Its exact slot depends
+    /// on the id, so that different sets use different slots.
     pub fn slot(self, part: usize) -> SlotId {
         /// The distance of two parts.
         const WHOLE: u64 = 1 << 16;
@@ -163,7 +167,8 @@ impl Directory {
         SlotId::new(slot as u16).expect("the offset is below one distance")
     }
 
-    /// The part that has this member. The id is part of the hash, so that clients cannot choose members for a single part.
+    /// The part that has this member. The id is part of the hash, so that clients cannot choose members for a
+    /// single part.
     pub fn part_of(self, member: &[u8]) -> usize {
         let hash = xxh3_64_with_seed(member, self.id.0 as u64);
         ((u128::from(hash) * self.parts as u128) >> u64::BITS) as usize
@@ -189,7 +194,8 @@ impl Directory {
 
 /// Whether the key of this value has a directory, also one of another version.
 pub fn is_directory(set: &SortedSet) -> bool {
-    // Every command for a sorted set calls this, so the cheap test comes first: hardly any set has a single member.
+    // Every command for a sorted set calls this, so the cheap test comes first: hardly any set has a single
+    // member.
     set.len() == 1 && has_mark(set)
 }
 
@@ -205,7 +211,8 @@ pub fn is_partitioned(value: Option<ValueRef<'_>>) -> bool {
     matches!(value, Some(ValueRef::SortedSet(set)) if is_directory(set))
 }
 
-/// A number for the key that says that a part may be used. It tells this opening of the part from every other one.
+/// A number for the key that says that a part may be used. It tells this opening of the part from every other
+/// one.
 pub fn new_opening(rng: &mut Rng) -> i64 {
     rng.i64(2..)
 }

@@ -35,7 +35,8 @@ pub struct Pause {
 }
 
 impl Pause {
-    /// CLIENT PAUSE. A pause that is already on can only become longer or stronger until CLIENT UNPAUSE, as in Redis.
+    /// CLIENT PAUSE. A pause that is already on can only become longer or stronger until CLIENT UNPAUSE, as
+    /// in Redis.
     pub fn pause_clients(&self, mode: PauseMode, until_ms: u64) {
         let mut active = self.active.lock();
         active.client = Some(match active.client {
@@ -74,7 +75,8 @@ impl Pause {
         self.any.load(std::sync::atomic::Ordering::Acquire)
     }
 
-    /// If a command must wait: a future that ends when the command may be tried again, at the latest when the pause is over.
+    /// If a command must wait: a future that ends when the command may be tried again, at the latest when the
+    /// pause is over.
     pub fn wait_if_held(&self, writes: bool, now_ms: u64) -> Option<Pin<Box<dyn Future<Output = ()>>>> {
         if !self.is_on() {
             return None;

@@ -1,5 +1,5 @@
-//! The server's only access to sockets, clocks, sleep, the configuration file and facts about the process. For files of
-//! the data directory it uses storage's platform module.
+//! The server's only access to sockets, clocks, sleep, the configuration file and facts about the process.
+//! For files of the data directory it uses storage's platform module.
 
 /// Clients' sockets of the operating system.
 #[cfg(not(feature = "simulation"))]
@@ -48,7 +48,8 @@ pub async fn sleep_ms(ms: u64) {
     sleep(Duration::from_millis(ms)).await;
 }
 
-/// Lets the thread's other ready tasks run first. tokio's `yield_now` also looks for new events before the task goes on.
+/// Lets the thread's other ready tasks run first. tokio's `yield_now` also looks for new events before the
+/// task goes on.
 pub async fn after_ready_tasks() {
     let mut has_yielded = false;
     poll_fn(|context| {
@@ -62,7 +63,8 @@ pub async fn after_ready_tasks() {
     .await;
 }
 
-/// A generator of random numbers. The simulation gives the thread a seed, from which the generator gets its own.
+/// A generator of random numbers. The simulation gives the thread a seed, from which the generator gets its
+/// own.
 pub fn rng() -> fastrand::Rng {
     fastrand::Rng::new()
 }
@@ -77,11 +79,13 @@ pub fn block_thread_us(us: u64) {
     std::thread::sleep(Duration::from_micros(us));
 }
 
-/// Memory that the machine, or a control group of this process, has left, bytes; `u64::MAX` if the system does not tell.
+/// Memory that the machine, or a control group of this process, has left, bytes; `u64::MAX` if the system
+/// does not tell.
 pub fn available_memory_bytes() -> u64 {
     const GROUPS: &str = "/sys/fs/cgroup";
     let of_machine = field(&read("/proc/meminfo".as_ref()), "MemAvailable:").map(|kib| kib << 10);
-    // In a container the process sees its own group as the first one. A unit of systemd sees all groups, and any of its own may have a limit.
+    // In a container the process sees its own group as the first one. A unit of systemd sees all groups, and
+    // any of its own may have a limit.
     let groups = read("/proc/self/cgroup".as_ref());
     let own = groups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
     let own = Path::new(GROUPS).join(own);
@@ -129,7 +133,8 @@ pub fn thread_cpu_seconds(thread: ThreadId) -> f64 {
 
 fn cpu_seconds_in(path: &str) -> (f64, f64) {
     let Ok(stat) = std::fs::read_to_string(path) else { return (0.0, 0.0) };
-    // The command's name comes before these fields. It is in brackets and may contain spaces. utime and stime are fields 14 and 15.
+    // The command's name comes before these fields. It is in brackets and may contain spaces. utime and stime
+    // are fields 14 and 15.
     let fields: Vec<&str> = stat.rsplit(") ").next().unwrap_or_default().split(' ').collect();
     let ticks = rustix::param::clock_ticks_per_second() as f64;
     let seconds =
@@ -144,8 +149,8 @@ pub fn operating_system() -> String {
     format!("{} {} {}", show(name.sysname()), show(name.release()), show(name.machine()))
 }
 
-/// Raises the limit of files that the process may have open, as far as the system allows. Returns the limit, or `wanted` if it is
-/// higher.
+/// Raises the limit of files that the process may have open, as far as the system allows. Returns the limit,
+/// or `wanted` if it is higher.
 pub fn raise_file_limit(wanted: u64) -> u64 {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
@@ -160,15 +165,15 @@ pub fn executable() -> String {
     std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default()
 }
 
-/// Starts this program again in the place of this process, with these arguments and this variable in its environment.
-/// Returns only when that failed, with the reason.
+/// Starts this program again in the place of this process, with these arguments and this variable in its
+/// environment. Returns only when that failed, with the reason.
 pub fn start_again(name: &OsStr, arguments: &[OsString], variable: &str, value: &OsStr) -> io::Error {
     use std::os::unix::process::CommandExt;
     let start = |program: &Path| {
         std::process::Command::new(program).arg0(name).args(arguments).env(variable, value).exec()
     };
-    // Started by its path, which gives the process its name. If the file was replaced since, the running program is
-    // started by way of /proc.
+    // Started by its path, which gives the process its name. If the file was replaced since, the running
+    // program is started by way of /proc.
     match std::env::current_exe().map(|program| start(&program)) {
         Err(error) => error,
         Ok(error) if error.kind() == io::ErrorKind::NotFound => start(Path::new("/proc/self/exe")),
@@ -207,11 +212,12 @@ pub fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
-/// Replaces a file's contents and keeps its permissions. If the machine stops meanwhile, either the old or the new
-/// contents are there. When this returns, the new contents are on disk.
+/// Replaces a file's contents and keeps its permissions. If the machine stops meanwhile, either the old or
+/// the new contents are there. When this returns, the new contents are on disk.
 ///
 /// # Errors
-/// When the file cannot be replaced. It has the old contents then, unless only the last step failed, which syncs the directory.
+/// When the file cannot be replaced. It has the old contents then, unless only the last step failed, which
+/// syncs the directory.
 pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut name = path.file_name().unwrap_or_default().to_owned();
@@ -219,7 +225,8 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = directory.join(name);
     let written = write_new(&temporary, path, bytes).and_then(|()| std::fs::rename(&temporary, path));
     if let Err(error) = written {
-        // The unfinished file is of no use. If it cannot be removed, that is only logged, because the caller needs the first error.
+        // The unfinished file is of no use. If it cannot be removed, that is only logged, because the caller
+        // needs the first error.
         if let Err(left) = std::fs::remove_file(&temporary)
             && left.kind() != io::ErrorKind::NotFound
         {

@@ -1,5 +1,6 @@
-//! Subscriptions of this node's clients (SUBSCRIBE, PSUBSCRIBE, SSUBSCRIBE), and the messages that subscribers get. A
-//! message is shared by all its receivers. Each receiver's own task writes it between its replies.
+//! Subscriptions of this node's clients (SUBSCRIBE, PSUBSCRIBE, SSUBSCRIBE), and the messages that
+//! subscribers get. A message is shared by all its receivers. Each receiver's own task writes it between its
+//! replies.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,8 +16,8 @@ use crate::resp::{Protocol, ReplyWriter};
 
 /// At most this many messages are put into mailboxes as one.
 const TOGETHER_MAX: usize = 64;
-/// Only messages of at most this size, with the channel's name, are put into mailboxes together. So a client's task can
-/// still take a little at a time.
+/// Only messages of at most this size, with the channel's name, are put into mailboxes together. So a
+/// client's task can still take a little at a time.
 const TOGETHER_BYTES_MAX: usize = 1024;
 
 /// How a client subscribes: by name or by pattern.
@@ -91,7 +92,8 @@ impl Channels {
         }
     }
 
-    /// How often a message to this channel is delivered. A client that is subscribed by name and by pattern gets it twice.
+    /// How often a message to this channel is delivered. A client that is subscribed by name and by pattern
+    /// gets it twice.
     pub fn count(&self, channel: &[u8], is_sharded: bool) -> usize {
         let state = self.0.read();
         if is_sharded {
@@ -101,14 +103,15 @@ impl Channels {
         state.names.get(channel).map_or(0, Vec::len) + by_pattern
     }
 
-    /// Delivers messages to all subscribers, in this order. One that has more than `hard_bytes` unread is disconnected
-    /// (0: no limit).
+    /// Delivers messages to all subscribers, in this order. One that has more than `hard_bytes` unread is
+    /// disconnected (0: no limit).
     pub fn deliver(&self, published: &[&Published], hard_bytes: usize) {
         let state = self.0.read();
         for run in published.chunk_by(|one, next| may_go_together(one, next)) {
             let Published { channel, is_sharded, .. } = run[0];
             let patterns: Vec<_> = if *is_sharded { Vec::new() } else { state.matching(channel).collect() };
-            // A client that is subscribed by name and by pattern gets a message twice before it gets the next one.
+            // A client that is subscribed by name and by pattern gets a message twice before it gets the next
+            // one.
             let together_max = if patterns.is_empty() { TOGETHER_MAX } else { 1 };
             for together in run.chunks(together_max) {
                 if let Some(clients) = state.by_name(*is_sharded).get(&**channel) {
@@ -167,8 +170,8 @@ fn push_messages(words: &[&[u8]], published: &[&Published]) -> Messages {
     messages
 }
 
-/// Gives messages to these clients, which share their memory. A client that has more than `hard_bytes` unread is
-/// disconnected (0: no limit).
+/// Gives messages to these clients, which share their memory. A client that has more than `hard_bytes` unread
+/// is disconnected (0: no limit).
 pub fn send_to_clients(clients: &[Arc<ClientInfo>], messages: impl Into<Messages>, hard_bytes: usize) {
     let mut messages = messages.into();
     messages.bytes.shrink_to_fit();

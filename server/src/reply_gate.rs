@@ -1,6 +1,6 @@
-//! Sends replies in order, and holds each back until the log has reached the LSN that it shows. There is one gate per
-//! worker. The worker's connections hand over their output; [`ReplyGate::flush`] writes the log once for all of them
-//! and sends the replies that may be sent.
+//! Sends replies in order, and holds each back until the log has reached the LSN that it shows. There is one
+//! gate per worker. The worker's connections hand over their output; [`ReplyGate::flush`] writes the log once
+//! for all of them and sends the replies that may be sent.
 
 /// One connection's output.
 mod output;
@@ -44,7 +44,8 @@ impl Ord for HeldOutlet {
     }
 }
 
-/// A published message that waits for its LSN. Messages with the same LSN stay in the order in which they were published.
+/// A published message that waits for its LSN. Messages with the same LSN stay in the order in which they
+/// were published.
 struct HeldMessage {
     lsn: Lsn,
     number: u64,
@@ -54,7 +55,8 @@ struct HeldMessage {
 }
 
 impl HeldMessage {
-    /// Takes the message out, and counts it no longer as unheard in the output of the client that published it.
+    /// Takes the message out, and counts it no longer as unheard in the output of the client that published
+    /// it.
     fn release(self) -> Publication {
         if let Some(outlet) = self.outlet.upgrade() {
             let mut output = outlet.output.borrow_mut();
@@ -96,7 +98,8 @@ pub struct ReplyGate {
     held_outlets: RefCell<BinaryHeap<Reverse<HeldOutlet>>>,
     /// Notified by the worker's connections when they submit output, and by the log when a position moves.
     wake: Arc<Notify>,
-    /// [`Positions::truncations`](holdfast_storage::log::Positions::truncations) when the held replies were made.
+    /// [`Positions::truncations`](holdfast_storage::log::Positions::truncations) when the held replies were
+    /// made.
     truncations: Cell<u64>,
     /// Buffers for output, which are lent to connections that have some.
     spares: RefCell<Vec<Vec<u8>>>,
@@ -160,8 +163,8 @@ impl ReplyGate {
         submitted.push(outlet.clone());
     }
 
-    /// As [`Self::submit`], but the output is sent before what was submitted earlier. A client that was blocked gets its
-    /// element before the client that has added it gets its reply, as in Redis.
+    /// As [`Self::submit`], but the output is sent before what was submitted earlier. A client that was
+    /// blocked gets its element before the client that has added it gets its reply, as in Redis.
     pub fn submit_first(&self, outlet: &Rc<Outlet>) {
         self.submit(outlet);
         let mut submitted = self.submitted.borrow_mut();
@@ -169,7 +172,8 @@ impl ReplyGate {
         submitted.swap(0, last);
     }
 
-    /// Queues a published message until the log is safe up to `lsn`. The client that published it is notified when it leaves the queue.
+    /// Queues a published message until the log is safe up to `lsn`. The client that published it is notified
+    /// when it leaves the queue.
     pub fn hold_message(&self, lsn: Lsn, published: Publication, outlet: Weak<Outlet>) {
         let lsn = if sabotage::is_on(Switch::MessagesNotGated) { Lsn::ZERO } else { lsn };
         let number = self.next_message_number.get();
@@ -187,9 +191,10 @@ impl ReplyGate {
         held_messages.pop().map(|Reverse(message)| message.release())
     }
 
-    /// One turn: writes the log up to what the submitted replies show, sends the replies that have reached the
-    /// configured level, and keeps the rest. Returns the bytes sent. Published messages that are safe by now are handed
-    /// to `publish`, all at once, before any reply is sent, so that a client which has its reply can rely on that.
+    /// One turn: writes the log up to what the submitted replies show, sends the replies that have reached
+    /// the configured level, and keeps the rest. Returns the bytes sent. Published messages that are safe by
+    /// now are handed to `publish`, all at once, before any reply is sent, so that a client which has its
+    /// reply can rely on that.
     pub fn flush(&self, log: &Log, level: AckLevel, publish: impl FnOnce(Vec<Publication>)) -> usize {
         let mut submitted = std::mem::take(&mut *self.submitted.borrow_mut());
         let newest = submitted
@@ -201,16 +206,16 @@ impl ReplyGate {
             && log.positions().written_lsn() < lsn
             && let Err(error) = log.submit(lsn)
         {
-            // On a full disk the log keeps what is pending and writes it when there is space, so the replies wait. A
-            // poisoned log never writes again: the connections are closed without an answer, so that nothing is
-            // acknowledged that may be lost.
+            // On a full disk the log keeps what is pending and writes it when there is space, so the replies
+            // wait. A poisoned log never writes again: the connections are closed without an answer, so that
+            // nothing is acknowledged that may be lost.
             if error.is_final() {
                 submitted.iter().for_each(|outlet| outlet.break_off());
             }
         }
         let reached = log.positions().reached(level);
-        // Read after the position. A truncation counts itself before it moves the positions, so a position from after
-        // it is never taken for one from before.
+        // Read after the position. A truncation counts itself before it moves the positions, so a position
+        // from after it is never taken for one from before.
         let truncations = log.positions().truncations();
         if self.truncations.replace(truncations) != truncations {
             // What the replies show was taken back: this node was no longer the master when it logged it.
@@ -255,8 +260,8 @@ impl ReplyGate {
         sent
     }
 
-    /// Sends the beginning of each open output with one system call for all of them. Returns the bytes sent of each.
-    /// That may be less than everything, or nothing. The caller sends the rest one by one.
+    /// Sends the beginning of each open output with one system call for all of them. Returns the bytes sent
+    /// of each. That may be less than everything, or nothing. The caller sends the rest one by one.
     fn send_batch(&self, due: &[Rc<Outlet>]) -> Vec<usize> {
         let mut sender = self.sender.borrow_mut();
         if due.len() < 2 || !sender.is_available() {
@@ -265,7 +270,8 @@ impl ReplyGate {
         let outputs: Vec<_> = due.iter().map(|outlet| outlet.output.borrow()).collect();
         let (mut indexes, mut open) = (Vec::with_capacity(due.len()), Vec::with_capacity(due.len()));
         for (index, (outlet, output)) in due.iter().zip(&outputs).enumerate() {
-            // A blocked socket is left out: only an ordinary write to it tells the waiting task whether it takes more.
+            // A blocked socket is left out: only an ordinary write to it tells the waiting task whether it
+            // takes more.
             if output.sent < output.open
                 && !output.is_blocked
                 && let Some(socket) = outlet.stream.socket()
@@ -281,7 +287,8 @@ impl ReplyGate {
         sent
     }
 
-    /// Called after an outlet's output was sent. Queues the outlet again if some of its replies are still held.
+    /// Called after an outlet's output was sent. Queues the outlet again if some of its replies are still
+    /// held.
     fn hold_rest(&self, held_outlets: &mut BinaryHeap<Reverse<HeldOutlet>>, outlet: Rc<Outlet>) {
         let mut output = outlet.output.borrow_mut();
         output.is_due = false;
@@ -296,7 +303,8 @@ impl ReplyGate {
         }
     }
 
-    /// Closes all connections with held replies, without an answer: the log can never reach what these replies wait for.
+    /// Closes all connections with held replies, without an answer: the log can never reach what these
+    /// replies wait for.
     pub fn break_off_held(&self) {
         for Reverse(HeldOutlet { outlet, .. }) in self.held_outlets.borrow_mut().drain() {
             outlet.break_off();

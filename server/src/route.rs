@@ -1,5 +1,5 @@
-//! Decides whether this node serves a slot, or what the client is told instead: MOVED, CROSSSLOT, CLUSTERDOWN (Redis
-//! Cluster specification, "Redirection and resharding").
+//! Decides whether this node serves a slot, or what the client is told instead: MOVED, CROSSSLOT, CLUSTERDOWN
+//! (Redis Cluster specification, "Redirection and resharding").
 
 use holdfast_cluster::change::NodeAddress;
 use holdfast_cluster::view::{DownReason, Owner, Routes};
@@ -41,8 +41,8 @@ pub fn single_slot(slots: impl IntoIterator<Item = SlotId>) -> Result<Option<Slo
     if slots.all(|slot| Some(slot) == first) { Ok(first) } else { Err(CommandError::CrossSlot) }
 }
 
-/// How clients are told where a node is (`cluster-preferred-endpoint-type`). An empty text stands for the host that the client has reached this
-/// node by, and `?` for a missing host name.
+/// How clients are told where a node is (`cluster-preferred-endpoint-type`). An empty text stands for the
+/// host that the client has reached this node by, and `?` for a missing host name.
 pub fn endpoint(address: &NodeAddress, preferred: EndpointType) -> &str {
     match preferred {
         EndpointType::Ip => &address.ip,
@@ -52,7 +52,8 @@ pub fn endpoint(address: &NodeAddress, preferred: EndpointType) -> &str {
     }
 }
 
-/// Whether a master goes on answering reads although the cluster is down. That is safe while only other masters' slots are not served.
+/// Whether a master goes on answering reads although the cluster is down. That is safe while only other
+/// masters' slots are not served.
 pub fn reads_go_on(down: DownReason, config: &Config) -> bool {
     config.cluster_allow_reads_when_down
         && matches!(down, DownReason::SlotUnassigned | DownReason::SlotFailed)
@@ -96,7 +97,8 @@ pub fn may_serve(
     }
 }
 
-/// Whether a request waits until the handover to this node is over. The old master would only redirect the client back here.
+/// Whether a request waits until the handover to this node is over. The old master would only redirect the
+/// client back here.
 pub fn waits_for_handover(routes: &Routes, slot: SlotId, request: Request) -> bool {
     let reads_here = request.readonly_command && request.readonly_client;
     routes.taking_over && !reads_here && matches!(routes.owner(slot), Owner::MyMaster(_))

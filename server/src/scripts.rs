@@ -1,5 +1,5 @@
-//! The scripts that this node knows, by the SHA1 of their text, and those that run. They are in this node's memory
-//! only, as in Redis. A client that gets NOSCRIPT loads its script again.
+//! The scripts that this node knows, by the SHA1 of their text, and those that run. They are in this node's
+//! memory only, as in Redis. A client that gets NOSCRIPT loads its script again.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -144,8 +144,8 @@ pub struct RunningScript {
     long_running: Arc<AtomicUsize>,
 }
 
-/// A script that has run for longer than this, ms, counts as long-running. From then on a request that needs what the
-/// script holds is tried again later instead of blocking its worker.
+/// A script that has run for longer than this, ms, counts as long-running. From then on a request that needs
+/// what the script holds is tried again later instead of blocking its worker.
 const LONG_MS: u64 = 20;
 
 /// The script has changed nothing yet.
@@ -153,7 +153,8 @@ const READS: u8 = 0;
 /// The script has changed something. SCRIPT KILL would leave its work half done, and is refused.
 const WRITES: u8 = 1;
 const KILLED: u8 = 2;
-/// The script has got to a slot that is just being handed over to another master. It has changed nothing, and begins again from the start.
+/// The script has got to a slot that is just being handed over to another master. It has changed nothing, and
+/// begins again from the start.
 const BEGINS_AGAIN: u8 = 3;
 
 impl RunningScript {
@@ -184,7 +185,8 @@ impl RunningScript {
         self.stage.load(Ordering::Relaxed) == BEGINS_AGAIN
     }
 
-    /// Runs a command that the script has called. It may take as long as it takes without a script ([`Scripts::is_stuck`]).
+    /// Runs a command that the script has called. It may take as long as it takes without a script
+    /// ([`Scripts::is_stuck`]).
     pub fn run_command<R>(&self, command: impl FnOnce() -> R) -> R {
         self.is_in_command.store(true, Ordering::Relaxed);
         let result = command();
@@ -315,14 +317,15 @@ impl Scripts {
         (known.texts.len(), known.texts.values().map(|text| text.len()).sum())
     }
 
-    /// Whether the script of this request may use keys of several slots, in a cluster. It may when it names no key, when it has done so before, and
-    /// when it runs for the first time.
+    /// Whether the script of this request may use keys of several slots, in a cluster. It may when it names
+    /// no key, when it has done so before, and when it runs for the first time.
     pub fn may_use_several_slots(&self, request: Arguments<'_>) -> bool {
         let is_known = || self.use_several_slots.lock().get(&xxh3_64(request[1])).copied();
         request[2] == b"0" || is_known().unwrap_or(true)
     }
 
-    /// Notes whether a script uses keys of several slots. `name` is what requests say to run it: its text, its SHA1, or the name of a function.
+    /// Notes whether a script uses keys of several slots. `name` is what requests say to run it: its text,
+    /// its SHA1, or the name of a function.
     pub fn note_slots(&self, name: &[u8], are_several: bool) {
         let mut known = self.use_several_slots.lock();
         if known.len() >= SLOT_USES_MAX {
@@ -346,7 +349,8 @@ impl Scripts {
         self.begin_with_limit((limit_ms, "busy-reply-threshold"), kind)
     }
 
-    /// Begins a script. It may run for `limit_ms` milliseconds (0: without limit), which the setting `limit_setting` says.
+    /// Begins a script. It may run for `limit_ms` milliseconds (0: without limit), which the setting
+    /// `limit_setting` says.
     pub fn begin_with_limit(
         &self,
         (limit_ms, limit_setting): (u64, &'static str),
@@ -371,7 +375,8 @@ impl Scripts {
         RunningGuard { scripts: self, running }
     }
 
-    /// Interrupts the scripts that must end. Most have looked for that before; but if each step of a script takes long, it looks too seldom.
+    /// Interrupts the scripts that must end. Most have looked for that before; but if each step of a script
+    /// takes long, it looks too seldom.
     pub fn interrupt_late(&self) {
         for running in &*self.running.lock() {
             if running.must_end().is_some() {
@@ -380,8 +385,9 @@ impl Scripts {
         }
     }
 
-    /// Whether a script goes on long after it had to end. A single call of a C function cannot be interrupted. The time that its commands take does
-    /// not count. To be called once a second, with the time of [`platform::monotonic_ms`].
+    /// Whether a script goes on long after it had to end. A single call of a C function cannot be
+    /// interrupted. The time that its commands take does not count. To be called once a second, with the time
+    /// of [`platform::monotonic_ms`].
     pub fn is_stuck(&self, now_ms: u64) -> bool {
         const MORE_MS: u64 = 30_000;
         let is_stuck = |running: &Arc<RunningScript>| {

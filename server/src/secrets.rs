@@ -1,4 +1,5 @@
-//! Passwords: where requests and options contain them, and how they are kept out of the slow log and the process list.
+//! Passwords: where requests and options contain them, and how they are kept out of the slow log and the
+//! process list.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -11,8 +12,8 @@ use crate::resp::{Arguments, quoting};
 /// What is shown in place of a password, as Redis does.
 pub const REDACTED: &[u8] = b"(redacted)";
 
-/// The environment variable for options with passwords, one line of redis.conf each. Only the process's own user can
-/// read its environment, but every user can read its command line.
+/// The environment variable for options with passwords, one line of redis.conf each. Only the process's own
+/// user can read its environment, but every user can read its command line.
 pub const ENVIRONMENT: &str = "HOLDFAST_SECRET_OPTIONS";
 
 /// The positions of a request's arguments that are passwords, or the names that go with them.
@@ -56,9 +57,9 @@ pub fn password_positions(arguments: Arguments<'_>) -> Vec<usize> {
     }
 }
 
-/// Removes passwords from this process's command line, which every user of the machine can read. For that the program
-/// starts again in the same process, with these options in [`ENVIRONMENT`]. This function returns only when there is
-/// nothing to hide, or when that failed.
+/// Removes passwords from this process's command line, which every user of the machine can read. For that the
+/// program starts again in the same process, with these options in [`ENVIRONMENT`]. This function returns
+/// only when there is nothing to hide, or when that failed.
 pub fn hide_from_process_list() {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
@@ -71,7 +72,8 @@ pub fn hide_from_process_list() {
     eprintln!("holdfast: passwords given as options stay visible in the process list: {error}");
 }
 
-/// Separates the options that hold passwords. Returns the other arguments, and these options as lines of redis.conf.
+/// Separates the options that hold passwords. Returns the other arguments, and these options as lines of
+/// redis.conf.
 fn split(arguments: impl IntoIterator<Item = OsString>) -> (Vec<OsString>, Vec<String>) {
     let mut rest = Vec::new();
     let mut secrets: Vec<String> = Vec::new();

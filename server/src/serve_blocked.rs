@@ -1,6 +1,6 @@
-//! Serves blocked clients. The command that adds an element serves them, while it holds the slots and in the same group
-//! of the log: either both the adding and the taking are logged, or neither. The client that came first is served
-//! first, whichever worker it belongs to.
+//! Serves blocked clients. The command that adds an element serves them, while it holds the slots and in the
+//! same group of the log: either both the adding and the taking are logged, or neither. The client that came
+//! first is served first, whichever worker it belongs to.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -84,8 +84,8 @@ impl BlockedRequest {
         self.node.stats.count_late_reply(RowNumber::of(self.command, self.command.spec()), reply);
     }
 
-    /// Puts the client into the queues of `keys`, whose slots are held. `roles` must have been created before the check
-    /// whether this node serves these slots.
+    /// Puts the client into the queues of `keys`, whose slots are held. `roles` must have been created before
+    /// the check whether this node serves these slots.
     pub fn begin(
         node: &Arc<Node>,
         client: &Arc<ClientInfo>,
@@ -95,7 +95,8 @@ impl BlockedRequest {
         (mut queue_position, protocol, roles): (QueuePosition, Protocol, Option<Receiver<()>>),
     ) -> Self {
         let mut bytes = Vec::new();
-        // As in Redis, this is the reply after every timeout, even if the command has another one for a missing element.
+        // As in Redis, this is the reply after every timeout, even if the command has another one for a
+        // missing element.
         ReplyWriter::new(&mut bytes, protocol).null_array();
         let blocked = Arc::new(BlockedClient::new(bytes, data.newest_lsn(), data.truncations()));
         let mut arguments: Arc<[Box<[u8]>]> = arguments.iter().map(|&word| word.into()).collect();
@@ -126,8 +127,8 @@ impl BlockedRequest {
         Self { node, client, blocked, command: id, database, keys, queue_position, roles, is_wanted: true }
     }
 
-    /// Waits for the client's answer. `None`: the request must be run again, because another node may serve the slot by
-    /// now, or this node has another role.
+    /// Waits for the client's answer. `None`: the request must be run again, because another node may serve
+    /// the slot by now, or this node has another role.
     pub async fn wait(&mut self) -> Option<Answer> {
         let mut left_ms = self
             .queue_position
@@ -154,7 +155,8 @@ impl BlockedRequest {
         }
     }
 
-    /// Raises the LSN that the reply after a timeout waits for, because that reply says that there was nothing to take.
+    /// Raises the LSN that the reply after a timeout waits for, because that reply says that there was
+    /// nothing to take.
     pub fn raise_shown_lsn(&self, lsn: Lsn) {
         self.blocked.raise_shown_lsn(lsn);
     }
@@ -196,7 +198,8 @@ struct ServedClient {
     nanoseconds: u64,
 }
 
-/// The clients that were served, and what is left to do when the slots are unlocked. Nearly always there is nothing.
+/// The clients that were served, and what is left to do when the slots are unlocked. Nearly always there is
+/// nothing.
 pub struct Served(Option<Box<ServedClients>>);
 
 #[derive(Default)]
@@ -208,7 +211,8 @@ struct ServedClients {
     left: Vec<(DatabaseId, Box<[u8]>)>,
 }
 
-/// Serves the clients that wait for keys which the command has changed. Called when the command is done, before its records are committed.
+/// Serves the clients that wait for keys which the command has changed. Called when the command is done,
+/// before its records are committed.
 #[inline]
 pub fn serve(data: &mut LockedSlots<'_>) -> Served {
     Served(data.take_changed_key().map(|first| serve_all(data, first)))
@@ -247,7 +251,8 @@ fn serve_key(data: &mut LockedSlots<'_>, key: &[u8], served: &mut ServedClients)
             served.left.push((data.database(), key.into()));
             return;
         }
-        // Checked before anything is taken, because an element that was taken for a client that has left is lost.
+        // Checked before anything is taken, because an element that was taken for a client that has left is
+        // lost.
         if entry.client.has_left() || !entry.blocked.begin_serving() {
             data.dequeue_client(key, number);
             continue;
@@ -286,8 +291,8 @@ fn serve_key(data: &mut LockedSlots<'_>, key: &[u8], served: &mut ServedClients)
 }
 
 impl Served {
-    /// Gives the served clients their answers, after the records were committed or could not be. Then serves the
-    /// clients whose slots were not held.
+    /// Gives the served clients their answers, after the records were committed or could not be. Then serves
+    /// the clients whose slots were not held.
     #[inline]
     pub fn finish(
         self,
@@ -346,7 +351,8 @@ impl ServedClients {
     }
 }
 
-/// The slots that must be locked for the first client in the queue that can take something from `key`; `None`: there is no such client.
+/// The slots that must be locked for the first client in the queue that can take something from `key`;
+/// `None`: there is no such client.
 fn slots_of_first(
     node: &Node,
     (database, key): (DatabaseId, &[u8]),

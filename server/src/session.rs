@@ -1,5 +1,5 @@
-//! One client's state: its name, its protocol, its transaction. It belongs to the client's connection task. Other tasks
-//! see the part in [`crate::clients::ClientInfo`].
+//! One client's state: its name, its protocol, its transaction. It belongs to the client's connection task.
+//! Other tasks see the part in [`crate::clients::ClientInfo`].
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -19,14 +19,16 @@ use crate::resp::{Arguments, Protocol, ReplyWriter};
 use crate::stats::Stats;
 use crate::tracking::{Caching, TrackingMode};
 
-/// A blocked client's position in the queue, and until when it waits. It is kept when the request is run again.
+/// A blocked client's position in the queue, and until when it waits. It is kept when the request is run
+/// again.
 #[derive(Clone, Debug)]
 pub struct QueuePosition {
     /// Lower ones are served first.
     pub number: u64,
     /// When the wait times out, monotonic clock, ms; `None`: never.
     pub deadline_ms: Option<u64>,
-    /// The arguments as they were fixed when the client was blocked, if the command does that (XREAD from `$` on).
+    /// The arguments as they were fixed when the client was blocked, if the command does that (XREAD from `$`
+    /// on).
     pub arguments: Option<Arc<[Box<[u8]>]>>,
 }
 
@@ -122,14 +124,16 @@ impl Subscriptions {
         self.names.iter().map(HashSet::len).sum()
     }
 
-    /// The number that confirmations for this kind contain. Subscriptions to shard channels are counted apart from the others.
+    /// The number that confirmations for this kind contain. Subscriptions to shard channels are counted apart
+    /// from the others.
     pub fn confirmed_count(&self, kind: SubscriptionKind) -> usize {
         let of_shards = self.names[SubscriptionKind::ShardChannel as usize].len();
         if kind == SubscriptionKind::ShardChannel { of_shards } else { self.count() - of_shards }
     }
 }
 
-/// How many lines MONITOR has shown of the present request. They are not shown again when the request is run again.
+/// How many lines MONITOR has shown of the present request. They are not shown again when the request is run
+/// again.
 #[derive(Default)]
 pub struct MonitorLines {
     shown: Cell<u64>,
@@ -184,7 +188,8 @@ pub struct Session {
     pub published: Vec<Publication>,
     /// The highest LSN that its replies have shown.
     pub shown_lsn: Lsn,
-    /// The last error that a command gave to the client's script. If the script answers with the same error, it is not counted again.
+    /// The last error that a command gave to the client's script. If the script answers with the same error,
+    /// it is not counted again.
     pub counted_error: Option<String>,
     /// What MONITOR has shown of the present request.
     pub monitor_lines: MonitorLines,
@@ -214,8 +219,8 @@ impl Session {
         }
     }
 
-    /// RESET: everything is as for a client that has just connected. What other parts of the node know of the client (its watches,
-    /// subscriptions, cache) must have ended before.
+    /// RESET: everything is as for a client that has just connected. What other parts of the node know of the
+    /// client (its watches, subscriptions, cache) must have ended before.
     pub fn reset(&mut self, authenticated: bool) {
         let shown_lsn = self.shown_lsn;
         *self = Self { shown_lsn, ..Self::new(self.info.clone(), authenticated) };
@@ -223,8 +228,8 @@ impl Session {
         self.share_transaction_size();
     }
 
-    /// Counts an error that is sent to the client. An error about a part of a partitioned sorted set goes to the node that has asked
-    /// for the part. That node counts what its own client gets.
+    /// Counts an error that is sent to the client. An error about a part of a partitioned sorted set goes to
+    /// the node that has asked for the part. That node counts what its own client gets.
     pub fn count_error(&mut self, stats: &Stats, error: &CommandError) {
         if self.database == DatabaseId::PARTS {
             return;
@@ -296,9 +301,9 @@ impl Session {
         self.info.subscriptions_bytes.store(self.subscriptions.bytes, Ordering::Relaxed);
     }
 
-    /// Writes the messages in the client's mailbox before the reply that is being written, in the protocol that the
-    /// client has used until now. Inside a transaction's reply, or when replies are not wanted, they stay in the
-    /// mailbox and are sent after the reply.
+    /// Writes the messages in the client's mailbox before the reply that is being written, in the protocol
+    /// that the client has used until now. Inside a transaction's reply, or when replies are not wanted, they
+    /// stay in the mailbox and are sent after the reply.
     pub fn write_mail(&self, reply: &mut ReplyWriter<'_>, in_transaction: bool) {
         if !in_transaction && self.reply_mode == ReplyMode::On {
             let mut messages = Vec::new();
@@ -307,7 +312,8 @@ impl Session {
         }
     }
 
-    /// Checks whether subscriptions may end now: the client may be subscribed to what it has just published itself.
+    /// Checks whether subscriptions may end now: the client may be subscribed to what it has just published
+    /// itself.
     ///
     /// # Errors
     /// [`CommandError::SlotClosed`]: the command is run again, until these messages have been sent.

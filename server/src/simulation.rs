@@ -1,4 +1,5 @@
-//! A whole node as tasks of a simulated host. It does what `start.rs` does, without threads, signals and systemd.
+//! A whole node as tasks of a simulated host. It does what `start.rs` does, without threads, signals and
+//! systemd.
 
 use std::ffi::OsString;
 use std::future::poll_fn;
@@ -15,16 +16,17 @@ use crate::node::{BusParts, Node};
 use crate::worker::Accepted;
 use crate::{housekeeping, listener, platform, start, worker_loop};
 
-/// A thread that has shown no progress for this long counts as hanging, as with a real node's watchdog (`systemd.rs`).
+/// A thread that has shown no progress for this long counts as hanging, as with a real node's watchdog
+/// (`systemd.rs`).
 const HANGS_AFTER_MS: u64 = 5000;
 /// How often a worker that hangs looks whether it still does.
 const HANG_CHECK_MS: u64 = 10;
 
-/// Runs a node in cluster mode on the current simulated host until it is asked to stop. `arguments` are those of the
-/// command line. `opened` gets the node's data before any client does.
+/// Runs a node in cluster mode on the current simulated host until it is asked to stop. `arguments` are those
+/// of the command line. `opened` gets the node's data before any client does.
 ///
-/// This must run in a [`tokio::task::LocalSet`]. Dropping that set kills the node at once and releases its ports. The
-/// simulated disk has to close the node's files.
+/// This must run in a [`tokio::task::LocalSet`]. Dropping that set kills the node at once and releases its
+/// ports. The simulated disk has to close the node's files.
 ///
 /// # Errors
 /// The error with which `holdfast server` would not start, or would not stop well.

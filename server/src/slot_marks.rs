@@ -1,6 +1,6 @@
-//! Slots that are marked as moving to or from another node (CLUSTER SETSLOT … MIGRATING, IMPORTING), as `redis-cli
-//! --cluster reshard` marks them. A mark moves nothing and changes nothing for clients. It tells MIGRATE where to move
-//! the slot, and CLUSTER NODES shows it.
+//! Slots that are marked as moving to or from another node (CLUSTER SETSLOT … MIGRATING, IMPORTING), as
+//! `redis-cli --cluster reshard` marks them. A mark moves nothing and changes nothing for clients. It tells
+//! MIGRATE where to move the slot, and CLUSTER NODES shows it.
 
 use std::collections::BTreeMap;
 

@@ -43,7 +43,8 @@ pub struct Slowlog {
 }
 
 impl Slowlog {
-    /// An empty slow log. It takes commands that take at least `threshold_us` microseconds, or none if that is negative.
+    /// An empty slow log. It takes commands that take at least `threshold_us` microseconds, or none if that
+    /// is negative.
     pub fn new(threshold_us: i64, length_max: u64) -> Self {
         Self {
             threshold_ns: AtomicU64::new(in_nanoseconds(threshold_us)),
@@ -112,7 +113,8 @@ impl Slowlog {
     }
 }
 
-/// The threshold in nanoseconds. No command takes as long as the highest number, which stands for a negative threshold.
+/// The threshold in nanoseconds. No command takes as long as the highest number, which stands for a negative
+/// threshold.
 fn in_nanoseconds(threshold_us: i64) -> u64 {
     u64::try_from(threshold_us).map_or(u64::MAX, |threshold_us| threshold_us.saturating_mul(1000))
 }

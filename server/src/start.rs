@@ -1,4 +1,5 @@
-//! Starts the node from the bottom up (configuration, log output, data, cluster, workers, ports), and stops it in the opposite order.
+//! Starts the node from the bottom up (configuration, log output, data, cluster, workers, ports), and stops
+//! it in the opposite order.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -143,7 +144,8 @@ fn refusal_text(root: &Path, error: &StoreError) -> String {
     }
 }
 
-/// Opens the data. If they are damaged, another member of the shard can help in a cluster. Without a cluster the node does not start.
+/// Opens the data. If they are damaged, another member of the shard can help in a cluster. Without a cluster
+/// the node does not start.
 fn open_store(config: &Config) -> Result<(Arc<Store>, Restart), StoreError> {
     let (root, store_config) = (Path::new(&config.dir), store_config(config));
     if !config.cluster_enabled {
@@ -342,16 +344,16 @@ pub(crate) fn server_callbacks(
     }
 }
 
-/// Holds clients' writes during a handover. If the end of the handover is never reported, the writes go on after 10 s,
-/// and their routes say where the slots are.
+/// Holds clients' writes during a handover. If the end of the handover is never reported, the writes go on
+/// after 10 s, and their routes say where the slots are.
 fn hold_writes(pause: &Arc<Pause>) -> HoldWrites {
     const HELD_MS_MAX: u64 = 10_000;
     let pause = pause.clone();
     Arc::new(move |hold| pause.hold_writes(hold.then(|| platform::wall_clock_ms() + HELD_MS_MAX)))
 }
 
-/// Stops the node: hands over to another master, takes a checkpoint that makes the next start quick, makes the log
-/// durable, and takes no more writes.
+/// Stops the node: hands over to another master, takes a checkpoint that makes the next start quick, makes
+/// the log durable, and takes no more writes.
 pub(crate) async fn stop(node: &Arc<Node>, request: ShutdownRequest) -> Result<(), String> {
     tracing::info!(checkpoint = request.checkpoint, hand_over = request.hand_over, "stopping");
     node.store.run_checkpoints_at_full_speed();

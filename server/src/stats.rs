@@ -33,8 +33,8 @@ impl Counter {
     }
 }
 
-/// How long a command took, in the steps of LATENCY HISTOGRAM: up to 1, 2, 4 … microseconds. The last step is for
-/// everything that took longer.
+/// How long a command took, in the steps of LATENCY HISTOGRAM: up to 1, 2, 4 … microseconds. The last step is
+/// for everything that took longer.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct DurationBucket(u8);
 
@@ -60,7 +60,8 @@ impl DurationBucket {
     }
 }
 
-/// Counters of one command (INFO commandstats). Every call adds to two of them. For a quick command these two are in the same cache line.
+/// Counters of one command (INFO commandstats). Every call adds to two of them. For a quick command these two
+/// are in the same cache line.
 #[derive(Default, Debug)]
 #[repr(align(64))]
 pub struct CommandStats {
@@ -87,8 +88,8 @@ impl CommandStats {
         self.by_scripts.get() + self.timed.iter().map(Counter::get).sum::<u64>()
     }
 
-    /// A cumulative histogram, shortest time first: how many executions took at most so long. Steps without an
-    /// execution of their own are left out.
+    /// A cumulative histogram, shortest time first: how many executions took at most so long. Steps without
+    /// an execution of their own are left out.
     pub fn histogram(&self) -> Vec<(DurationBucket, u64)> {
         let counts = self.timed.iter().zip(0..).map(|(count, level)| (DurationBucket(level), count.get()));
         let mut sum = 0;

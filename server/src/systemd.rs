@@ -1,6 +1,7 @@
-//! Tells systemd that the node is ready, that it is alive, and that it stops. Ready means that it serves its part of the
-//! cluster. Alive means that its bus answers, and that its threads make progress or wait for a long command, which still
-//! runs. So no client can have the node aborted by a command that takes long. Without `NOTIFY_SOCKET` nothing is sent.
+//! Tells systemd that the node is ready, that it is alive, and that it stops. Ready means that it serves its
+//! part of the cluster. Alive means that its bus answers, and that its threads make progress or wait for a
+//! long command, which still runs. So no client can have the node aborted by a command that takes long.
+//! Without `NOTIFY_SOCKET` nothing is sent.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -15,7 +16,8 @@ use crate::platform::{self, ThreadId};
 
 /// Time between two checks whether the node serves.
 const CHECK_PERIOD_MS: u64 = 20;
-/// How often each watched thread shows progress within the watchdog's interval. One that shows none for half the interval is late.
+/// How often each watched thread shows progress within the watchdog's interval. One that shows none for half
+/// the interval is late.
 const BEATS_PER_INTERVAL: u32 = 8;
 /// The shortest interval in a cluster. A busy machine or disk may hold up a thread for some seconds.
 const CLUSTER_INTERVAL_MS_MIN: u64 = 10_000;
@@ -52,7 +54,8 @@ pub async fn notify_when_ready(node: Arc<Node>) {
     notify(&[NotifyState::Status("serving"), NotifyState::Ready]);
 }
 
-/// What this node waits for before it serves its part of the cluster; `None`: it serves. Its ports are open and its data are loaded by now.
+/// What this node waits for before it serves its part of the cluster; `None`: it serves. Its ports are open
+/// and its data are loaded by now.
 fn why_not_serving(node: &Node) -> Option<&'static str> {
     let cluster = node.cluster.as_ref()?;
     let state = RoleState {
@@ -71,8 +74,8 @@ struct RoleState {
     counts_in_sync: bool,
 }
 
-/// A master must have begun its role. A replica must be able to take over, if there is a master to follow: an operator
-/// who waits for this node to be ready may stop its master next.
+/// A master must have begun its role. A replica must be able to take over, if there is a master to follow: an
+/// operator who waits for this node to be ready may stop its master next.
 fn why_not_in_role(view: &View, state: RoleState) -> Option<&'static str> {
     match view.routes.down {
         Some(DownReason::NotJoined) => return Some("waiting to join the cluster"),
@@ -193,8 +196,9 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    /// The interval is the one that systemd has set (`WatchdogSec=`), and in a cluster at most two node timeouts: a master with a thread
-    /// that hangs for the node timeout is replaced, as if it were silent. Without a cluster and systemd the watchdog is off.
+    /// The interval is the one that systemd has set (`WatchdogSec=`), and in a cluster at most two node
+    /// timeouts: a master with a thread that hangs for the node timeout is replaced, as if it were silent.
+    /// Without a cluster and systemd the watchdog is off.
     pub fn new(config: &Config) -> Self {
         let interval_ms = (2 * config.cluster_node_timeout).max(CLUSTER_INTERVAL_MS_MIN);
         let in_cluster = config.cluster_enabled.then(|| Duration::from_millis(interval_ms));
@@ -215,8 +219,8 @@ impl Watchdog {
         heartbeat
     }
 
-    /// Tells systemd that the node is alive, for as long as no watched thread hangs and the bus answers. This needs a thread of its own:
-    /// any other may have to wait for a slot that a long command has locked.
+    /// Tells systemd that the node is alive, for as long as no watched thread hangs and the bus answers. This
+    /// needs a thread of its own: any other may have to wait for a slot that a long command has locked.
     pub async fn feed_watchdog(mut self, node: Arc<Node>) {
         let Some(interval) = self.interval else { return };
         let mut last = Finding::Well;
@@ -244,7 +248,8 @@ impl Watchdog {
         }
     }
 
-    /// Looks for threads that have shown no progress for longer than this. A deadlock uses no processor, and a command that runs does.
+    /// Looks for threads that have shown no progress for longer than this. A deadlock uses no processor, and
+    /// a command that runs does.
     fn look(&mut self, longest: Duration) -> Finding {
         let now_ms = now_ms();
         self.threads.iter_mut().for_each(|thread| thread.note_work(now_ms));

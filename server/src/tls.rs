@@ -1,5 +1,5 @@
-//! TLS for clients' connections, as the `tls-…` directives configure it. Certificate, key and authorities are read
-//! again when their files change, so that a renewed certificate needs no restart.
+//! TLS for clients' connections, as the `tls-…` directives configure it. Certificate, key and authorities are
+//! read again when their files change, so that a renewed certificate needs no restart.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,6 @@
-//! Client-side caches (CLIENT TRACKING): which clients may have cached which keys, and who is notified when one of them
-//! changes. A change counts whichever log it comes from, so clients of replicas are notified, too.
+//! Client-side caches (CLIENT TRACKING): which clients may have cached which keys, and who is notified when
+//! one of them changes. A change counts whichever log it comes from, so clients of replicas are notified,
+//! too.
 
 /// The table of keys that clients have read.
 mod read_keys;
@@ -109,8 +110,8 @@ pub struct Sizes {
 thread_local! {
     /// The client whose request this worker runs, and the request's number.
     static ACTOR: Cell<Request> = const { Cell::new((0, 0)) };
-    /// Keys that the present command has changed, and of which clients of [`TrackingMode::Broadcast`] are not notified yet,
-    /// each with the client that changed it.
+    /// Keys that the present command has changed, and of which clients of [`TrackingMode::Broadcast`] are not
+    /// notified yet, each with the client that changed it.
     static CHANGED: RefCell<Vec<(Box<[u8]>, u64)>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -173,7 +174,8 @@ impl Tracking {
         self.count.store(state.trackers.len(), Ordering::Relaxed);
     }
 
-    /// CLIENT TRACKING OFF, or the client has disconnected. The keys that it has read stay in the table until they change.
+    /// CLIENT TRACKING OFF, or the client has disconnected. The keys that it has read stay in the table until
+    /// they change.
     pub fn end(&self, client: u64) {
         if self.is_on() {
             let mut state = self.state.lock();
@@ -202,8 +204,8 @@ impl Tracking {
         self.keep_to_limit(state);
     }
 
-    /// Removes keys while there are more than `tracking-table-max-keys` allows. Clients that have read such a key are
-    /// told that it has changed, and must read it again.
+    /// Removes keys while there are more than `tracking-table-max-keys` allows. Clients that have read such a
+    /// key are told that it has changed, and must read it again.
     fn keep_to_limit(&self, state: &mut State) {
         let keys_max = self.keys_max.load(Ordering::Relaxed);
         while keys_max > 0 && state.read_keys.weight() > keys_max {
@@ -212,7 +214,8 @@ impl Tracking {
         }
     }
 
-    /// Notifies all clients that have read this key, except for `actor` if it does not want to be notified of its own changes.
+    /// Notifies all clients that have read this key, except for `actor` if it does not want to be notified of
+    /// its own changes.
     fn notify_readers(&self, state: &State, key: &[u8], readers: &Readers, actor: u64) {
         for tracker in readers.iter().filter_map(|reader| state.trackers.get(reader)) {
             if tracker.mode != TrackingMode::Broadcast && !(tracker.no_loop && tracker.client.id == actor) {
@@ -231,8 +234,8 @@ impl Tracking {
         }
     }
 
-    /// Notifies the clients of [`TrackingMode::Broadcast`] of all keys that the present command has changed, with one message
-    /// for each of their prefixes.
+    /// Notifies the clients of [`TrackingMode::Broadcast`] of all keys that the present command has changed,
+    /// with one message for each of their prefixes.
     fn broadcast(&self, state: &State) {
         let changed = CHANGED.take();
         if changed.is_empty() {
@@ -293,8 +296,8 @@ impl Tracking {
         send_to_clients(std::slice::from_ref(to), message, self.hard_bytes.load(Ordering::Relaxed));
     }
 
-    /// FLUSHALL or FLUSHDB: everything that clients have cached is void, even if there was nothing to delete. They are
-    /// told once per request.
+    /// FLUSHALL or FLUSHDB: everything that clients have cached is void, even if there was nothing to delete.
+    /// They are told once per request.
     pub fn on_flush(&self) {
         let request = ACTOR.get();
         if self.is_on() && self.state.lock().emptied.is_none_or(|(before, _)| before != request) {
@@ -306,8 +309,8 @@ impl Tracking {
     fn changed_all(&self, slot: Option<SlotId>) {
         let state = &mut *self.state.lock();
         self.broadcast(state);
-        // One FLUSHALL empties one slot after the other, in ascending order. On a replica there is no request to tell
-        // that they belong together.
+        // One FLUSHALL empties one slot after the other, in ascending order. On a replica there is no request
+        // to tell that they belong together.
         let request = ACTOR.get();
         let position = slot.map(|slot| (request, slot.number()));
         let goes_on = |(before, last): (Request, u16), (request, slot): (Request, u16)| {

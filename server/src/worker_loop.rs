@@ -1,5 +1,6 @@
-//! A worker reads its ready connections, runs their requests, writes the log once for all of them and releases their
-//! replies. Each worker has a single-threaded runtime. A connection never moves to another worker.
+//! A worker reads its ready connections, runs their requests, writes the log once for all of them and
+//! releases their replies. Each worker has a single-threaded runtime. A connection never moves to another
+//! worker.
 
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};

@@ -78,8 +78,8 @@ fn new_log() -> (tempfile::TempDir, std::sync::Arc<Log>) {
     (directory, log)
 }
 
-/// Measures for how long one record holds the lock of the records that are not written yet. All workers need this lock, so it limits
-/// how many records they can append together.
+/// Measures for how long one record holds the lock of the records that are not written yet. All workers need
+/// this lock, so it limits how many records they can append together.
 fn append(criterion: &mut Criterion) {
     let (_directory, log) = new_log();
     let mut record = Vec::new();

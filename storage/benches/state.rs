@@ -1,4 +1,5 @@
-//! Measures the slot hash, mutations of each type, and slot images: `cargo bench -p holdfast-storage --bench state -- --quick`
+//! Measures the slot hash, mutations of each type, and slot images:
+//! `cargo bench -p holdfast-storage --bench state -- --quick`
 
 #![allow(missing_docs, reason = "a measuring program")]
 

@@ -1,5 +1,6 @@
-//! Measures resident memory per key, and the longest pauses: `cargo run --release -p holdfast-storage --example memory`. Each load
-//! fills new slots in a process of its own, so that it does not use memory that another load has freed.
+//! Measures resident memory per key, and the longest pauses:
+//! `cargo run --release -p holdfast-storage --example memory`. Each load fills new slots in a process of its
+//! own, so that it does not use memory that another load has freed.
 
 #![allow(missing_docs, reason = "a measuring program")]
 
@@ -53,7 +54,8 @@ fn resident_bytes() -> usize {
     statm.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).expect("a number of pages") * 4096
 }
 
-/// Processor time that this thread has used. Unlike the clock, it leaves out time in which other programs had the processor.
+/// Processor time that this thread has used. Unlike the clock, it leaves out time in which other programs had
+/// the processor.
 fn cpu_time() -> Duration {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(now.tv_sec as u64, now.tv_nsec as u32)

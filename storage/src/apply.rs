@@ -1,6 +1,6 @@
-//! Applies mutations to a keyspace. This is the only place where data change: for commands, on replay and on a replica.
-//! Applying is deterministic: the same mutation on the same contents gives the same contents, whatever their encoding
-//! in memory. A mutation that contradicts the state is an error and changes nothing.
+//! Applies mutations to a keyspace. This is the only place where data change: for commands, on replay and on
+//! a replica. Applying is deterministic: the same mutation on the same contents gives the same contents,
+//! whatever their encoding in memory. A mutation that contradicts the state is an error and changes nothing.
 
 /// What applying a mutation results in.
 mod outcome;
@@ -15,7 +15,8 @@ use crate::types::value_format;
 use crate::types::{Hash, List, Set, SortedSet, StringRef, ValueRef};
 pub use outcome::{Applied, ApplyError};
 
-/// Changes the collection of one type at a key. With `$create` a missing one is created; without, a missing one stays missing.
+/// Changes the collection of one type at a key. With `$create` a missing one is created; without, a missing
+/// one stays missing.
 macro_rules! change {
     ($keys:expr, $key:expr, $type:ident, $create:expr, $what:literal, |$collection:ident| $change:expr) => {
         $keys.change_value($key, $create, |value| match value {

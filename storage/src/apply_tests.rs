@@ -1,4 +1,5 @@
-//! Tests of `apply`: the effect of each mutation, what it refuses, and that every path to a state gives the same state.
+//! Tests of `apply`: the effect of each mutation, what it refuses, and that every path to a state gives the
+//! same state.
 
 use super::*;
 use crate::mutation::{BodyBuilder, DeleteReason, SmallList, decode_body};
@@ -216,7 +217,8 @@ fn through_an_image(keys: &Keyspace) -> Keyspace {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 2 } else { 192 }))]
-    /// Checks live state, replay, and a reload through an image at a random step: same results, same refusals, exact counts.
+    /// Checks live state, replay, and a reload through an image at a random step: same results, same
+    /// refusals, exact counts.
     #[test]
     fn live_data_replay_and_image_give_the_same_state(
         mutations in prop::collection::vec(any_mutation(), 1..60), image_after in 0..60usize

@@ -33,17 +33,17 @@ pub use header::{DATA_DIR_FORMAT_VERSION, DataDirError, EarlierStarts, Identity}
 use header::{HEADER_FILE, io_error, read_header, write_header};
 pub use kept::KeptDirectory;
 
-/// The lock can outlive its holder for a moment: until the process has fully ended, or until a child that it has just
-/// forked has called exec. Opening therefore tries the lock several times.
+/// The lock can outlive its holder for a moment: until the process has fully ended, or until a child that it
+/// has just forked has called exec. Opening therefore tries the lock several times.
 const LOCK_TRIES: u32 = 20;
 const LOCK_PERIOD: Duration = Duration::from_millis(25);
 
-/// A start writes less than this to the directory. When the disk has less free space, the start frees what the logs can do without, such as
-/// the reserve that they keep for a full disk.
+/// A start writes less than this to the directory. When the disk has less free space, the start frees what
+/// the logs can do without, such as the reserve that they keep for a full disk.
 const START_BYTES: u64 = 4 << 20;
 
-/// Replaces the boot id when the node has stopped with everything on its disk. The log is then complete whatever the
-/// machine's next boot is.
+/// Replaces the boot id when the node has stopped with everything on its disk. The log is then complete
+/// whatever the machine's next boot is.
 const STOPPED: BootId = BootId([0xff; 16]);
 
 const LOCK_FILE: &str = "LOCK";
@@ -69,7 +69,8 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens the directory for this process alone, creates it when it is missing, and takes the next incarnation, durably.
+    /// Opens the directory for this process alone, creates it when it is missing, and takes the next
+    /// incarnation, durably.
     ///
     /// # Errors
     /// When the directory is in use, damaged, of a newer version, or belongs to another node than `expected`.
@@ -125,8 +126,8 @@ impl DataDir {
         let boot = BootId(boot);
         let was_stopped = previous.is_some_and(|previous| previous.boot == STOPPED);
         if previous.is_none() || was_stopped {
-            // The log is complete: nothing was acknowledged yet, or everything was on the disk. From here on a power
-            // cut can take its end.
+            // The log is complete: nothing was acknowledged yet, or everything was on the disk. From here on
+            // a power cut can take its end.
             identity.boot = boot;
         }
         write_header(root, &identity)?;
@@ -165,8 +166,8 @@ impl DataDir {
         })
     }
 
-    /// Opens the directory for this process alone while its node does not run, to read or change what is in it. Takes
-    /// the lock but no incarnation, and creates nothing.
+    /// Opens the directory for this process alone while its node does not run, to read or change what is in
+    /// it. Takes the lock but no incarnation, and creates nothing.
     ///
     /// # Errors
     /// When the header is missing or cannot be read, or the directory is in use.
@@ -231,16 +232,16 @@ impl DataDir {
         self.previous
     }
 
-    /// Whether the machine is still in the boot in which the log was last known to be complete. The page cache has then
-    /// survived, so the log is still complete.
+    /// Whether the machine is still in the boot in which the log was last known to be complete. The page
+    /// cache has then survived, so the log is still complete.
     pub fn is_same_boot(&self) -> bool {
         let is_same = |previous: Identity| previous.boot == self.boot;
         self.previous.is_some_and(|previous| is_same(previous) || sabotage::is_on(Switch::BootIdIgnored))
     }
 
-    /// Makes the directory that of another node or shard (CLUSTER RESET HARD, joining a shard), durably. Its data count
-    /// as incomplete until [`DataDir::mark_complete`], its log until [`DataDir::mark_log_complete`]. The caller has already
-    /// removed the old log and images.
+    /// Makes the directory that of another node or shard (CLUSTER RESET HARD, joining a shard), durably. Its
+    /// data count as incomplete until [`DataDir::mark_complete`], its log until
+    /// [`DataDir::mark_log_complete`]. The caller has already removed the old log and images.
     ///
     /// # Errors
     /// When the header cannot be written.
@@ -279,8 +280,9 @@ impl DataDir {
         self.change(|identity| identity.earlier = EarlierStarts::default())
     }
 
-    /// Notes durably that the cluster knows a later start of this node, `recorded`, than this directory is from: its data may lack acknowledged
-    /// writes until they were copied anew. The node goes on as a start that follows the recorded one.
+    /// Notes durably that the cluster knows a later start of this node, `recorded`, than this directory is
+    /// from: its data may lack acknowledged writes until they were copied anew. The node goes on as a start
+    /// that follows the recorded one.
     ///
     /// # Errors
     /// When the header cannot be written.
@@ -295,7 +297,8 @@ impl DataDir {
         })
     }
 
-    /// Makes outdated data the node's data again: what they lack is given up. To be called while the node does not run.
+    /// Makes outdated data the node's data again: what they lack is given up. To be called while the node
+    /// does not run.
     ///
     /// # Errors
     /// When the header cannot be written.
@@ -325,13 +328,14 @@ impl DataDir {
         self.change(|identity| identity.has_log = true)
     }
 
-    /// Whether the log is sure to have everything that this node ever acknowledged: no power cut can have taken its
-    /// end, and it was not deleted to be copied anew.
+    /// Whether the log is sure to have everything that this node ever acknowledged: no power cut can have
+    /// taken its end, and it was not deleted to be copied anew.
     pub fn is_log_complete(&self) -> bool {
         self.log_is_complete.load(Ordering::Acquire)
     }
 
-    /// Notes that the log has everything that this node ever acknowledged. This holds until the machine boots again.
+    /// Notes that the log has everything that this node ever acknowledged. This holds until the machine boots
+    /// again.
     ///
     /// # Errors
     /// When the header cannot be written; the next start then assumes that the log may lack its end.
@@ -343,8 +347,8 @@ impl DataDir {
         self.change(|identity| identity.boot = self.boot)
     }
 
-    /// Notes that the whole log is on the disk and this process adds nothing more to it. If the log was complete, it is
-    /// complete after the next boot, too.
+    /// Notes that the whole log is on the disk and this process adds nothing more to it. If the log was
+    /// complete, it is complete after the next boot, too.
     ///
     /// # Errors
     /// When the header cannot be written.
@@ -357,7 +361,8 @@ impl DataDir {
         })
     }
 
-    /// Notes that the log may lack its end, whatever the machine's boot is, until [`DataDir::mark_log_complete`].
+    /// Notes that the log may lack its end, whatever the machine's boot is, until
+    /// [`DataDir::mark_log_complete`].
     ///
     /// # Errors
     /// When the header cannot be written.
@@ -366,8 +371,8 @@ impl DataDir {
         self.change(|identity| identity.boot = BootId::default())
     }
 
-    /// Makes all image files with a number below `first` void, durably, whatever happens to them or to the manifest
-    /// later. The part of the log that they covered is no longer covered.
+    /// Makes all image files with a number below `first` void, durably, whatever happens to them or to the
+    /// manifest later. The part of the log that they covered is no longer covered.
     ///
     /// # Errors
     /// When the header cannot be written.
@@ -379,8 +384,8 @@ impl DataDir {
         })
     }
 
-    /// Notes that every record of the shard's log below `lsn` is durable in the image files, which hold `imaged` slots.
-    /// Does nothing when `lsn` is not above the noted one.
+    /// Notes that every record of the shard's log below `lsn` is durable in the image files, which hold
+    /// `imaged` slots. Does nothing when `lsn` is not above the noted one.
     ///
     /// # Errors
     /// When the header cannot be written; the log below `lsn` must be kept then.
@@ -396,7 +401,8 @@ impl DataDir {
 
     fn change(&self, change: impl FnOnce(&mut Identity)) -> Result<(), DataDirError> {
         assert!(self.lock.is_some(), "a data directory that was opened read-only was to be changed");
-        // The identity has a lock of its own, because threads that must not wait for the disk read it while the header is written.
+        // The identity has a lock of its own, because threads that must not wait for the disk read it while
+        // the header is written.
         let _changing = self.changing.lock();
         let mut changed = self.identity();
         change(&mut changed);
@@ -405,7 +411,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Moves a file or directory of this data directory to `set-aside/<label>-<n>`, durably, and returns its new path.
+    /// Moves a file or directory of this data directory to `set-aside/<label>-<n>`, durably, and returns its
+    /// new path.
     ///
     /// # Errors
     /// When it cannot be moved, or the move cannot be made durable.
@@ -438,16 +445,18 @@ fn lock(root: &Path) -> Result<files::File, DataDirError> {
         return Err(DataDirError::Locked { path: root.to_owned(), pid });
     }
     let pid = format!("{}\n", machine::process_id());
-    // In place of the old pid. If the file were emptied first, a full disk might have no space for the new one.
+    // In place of the old pid. If the file were emptied first, a full disk might have no space for the new
+    // one.
     match file.write_all_at(pid.as_bytes(), 0).and_then(|()| file.set_len(pid.len() as u64)) {
-        // The pid is only for the message above. A start on a full disk gets space from the logs' reserve, which needs this lock.
+        // The pid is only for the message above. A start on a full disk gets space from the logs' reserve,
+        // which needs this lock.
         Err(error) if reserve::is_full(&error) => Ok(file),
         written => written.map(|()| file).map_err(io_error("write", &path)),
     }
 }
 
-/// Refuses a new directory that holds data of Redis. Someone who only replaced the binary would find an empty node, and
-/// Redis's own backups would continue over the old data.
+/// Refuses a new directory that holds data of Redis. Someone who only replaced the binary would find an empty
+/// node, and Redis's own backups would continue over the old data.
 fn refuse_data_of_redis(root: &Path) -> Result<(), DataDirError> {
     const OF_REDIS: [&str; 3] = ["appendonlydir", "appendonly.aof", "dump.rdb"];
     let mut found = OF_REDIS.iter().map(|name| root.join(name));
@@ -457,7 +466,8 @@ fn refuse_data_of_redis(root: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// Refuses a directory that has data but no header: the header is lost, and the node must not start as a new one.
+/// Refuses a directory that has data but no header: the header is lost, and the node must not start as a new
+/// one.
 fn refuse_data_without_header(root: &Path) -> Result<(), DataDirError> {
     for name in [WAL, IMAGES, METADATA] {
         let found = root.join(name);

@@ -1,11 +1,11 @@
-//! Frees the memory of huge collections on a thread of its own, so that the worker that deletes one does not have to.
-//! Freeing a hash of 2 M fields took 80 ms, during which its slot was locked and its worker blocked. A string is a
-//! single allocation of any length, and is freed at once.
+//! Frees the memory of huge collections on a thread of its own, so that the worker that deletes one does not
+//! have to. Freeing a hash of 2 M fields took 80 ms, during which its slot was locked and its worker blocked.
+//! A string is a single allocation of any length, and is freed at once.
 //!
-//! The thread runs at lower priority than the workers. While too much waits for it, a second thread with normal
-//! priority takes what is added; only large collections are then handed over, and the others are freed at once, so that
-//! commands that produce garbage slow down. The keys of an emptied slot are handed over even then, unless they are very
-//! few, because FLUSHALL empties all slots while it holds all their locks.
+//! The thread runs at lower priority than the workers. While too much waits for it, a second thread with
+//! normal priority takes what is added; only large collections are then handed over, and the others are freed
+//! at once, so that commands that produce garbage slow down. The keys of an emptied slot are handed over even
+//! then, unless they are very few, because FLUSHALL empties all slots while it holds all their locks.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,7 +20,8 @@ const SLOT_BYTES: usize = 1 << 10;
 
 /// While more bytes than this wait to be freed, a second thread with normal priority takes what is added.
 const BACKLOG_BYTES: usize = 64 << 20;
-/// The limit that replaces [`DEFER_BYTES_MIN`] meanwhile: collections below it are freed at once, which takes a millisecond at most.
+/// The limit that replaces [`DEFER_BYTES_MIN`] meanwhile: collections below it are freed at once, which takes
+/// a millisecond at most.
 const BACKLOG_DEFER_BYTES_MIN: usize = 1 << 20;
 
 /// Bytes that wait to be freed.
@@ -30,8 +31,8 @@ static PENDING: AtomicUsize = AtomicUsize::new(0);
 /// Number of collections and emptied slots that the threads have freed.
 static FREED: AtomicUsize = AtomicUsize::new(0);
 
-/// How many collections and emptied slots wait to be freed by the threads, and how many they have freed since the start
-/// or [`reset_deferred_free_counts`] (INFO's `lazyfree…`).
+/// How many collections and emptied slots wait to be freed by the threads, and how many they have freed since
+/// the start or [`reset_deferred_free_counts`] (INFO's `lazyfree…`).
 pub fn deferred_free_counts() -> (usize, usize) {
     (PENDING.load(Ordering::Relaxed), FREED.load(Ordering::Relaxed))
 }
@@ -76,7 +77,8 @@ fn free_on_thread<T: Send + 'static>(value: T, bytes: usize, bytes_min: usize) {
     }
 }
 
-/// One of the two threads, started when it is first needed. `None` when the system cannot start it: values are then freed at once.
+/// One of the two threads, started when it is first needed. `None` when the system cannot start it: values
+/// are then freed at once.
 fn thread(is_low_priority: bool) -> Option<&'static Sender<Garbage>> {
     static THREADS: [OnceLock<Option<Sender<Garbage>>>; 2] = [OnceLock::new(), OnceLock::new()];
     let start = || {

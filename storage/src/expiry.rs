@@ -1,11 +1,13 @@
-//! Finds the databases of a slot that have expired keys or fields. The caller deletes these through mutations.
+//! Finds the databases of a slot that have expired keys or fields. The caller deletes these through
+//! mutations.
 
 use holdfast_ids::DatabaseId;
 
 use crate::keyspace::Keyspace;
 use crate::slots::{MoveState, Slot};
 
-/// The slot's databases that have expired keys or fields. None while the slot moves between two shards: nothing expires then.
+/// The slot's databases that have expired keys or fields. None while the slot moves between two shards:
+/// nothing expires then.
 pub fn due_databases(slot: &Slot, now_ms: u64) -> impl Iterator<Item = DatabaseId> {
     let is_here = slot.move_state() == MoveState::None;
     let is_due = move |keys: &Keyspace| is_here && keys.is_due(now_ms);

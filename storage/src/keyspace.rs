@@ -17,8 +17,8 @@ pub struct Keyspace {
     pub(crate) keys: Table<Entry>,
     /// `(expiry, hash of the key)` of every key that expires, soonest first.
     expiries: RankTree<(u64, u64)>,
-    /// `(expiry, hash of the key)` for every hash with fields that expire, by its next field to expire, soonest first.
-    /// `None` until a field gets an expiry.
+    /// `(expiry, hash of the key)` for every hash with fields that expire, by its next field to expire,
+    /// soonest first. `None` until a field gets an expiry.
     field_expiries: Option<Box<RankTree<(u64, u64)>>>,
     /// Bytes of memory of the entries.
     pub(crate) memory: usize,
@@ -63,7 +63,8 @@ impl Keyspace {
         self.live_entry(key, now_ms).is_some()
     }
 
-    /// The key's expiry time in milliseconds since 1970, even when it has passed. `None` when the key is missing or does not expire.
+    /// The key's expiry time in milliseconds since 1970, even when it has passed. `None` when the key is
+    /// missing or does not expire.
     pub fn expiry_ms(&self, key: &[u8]) -> Option<u64> {
         if self.expiries.is_empty() { None } else { self.entry(key)?.expires_at_ms() }
     }
@@ -117,7 +118,8 @@ impl Keyspace {
         }
     }
 
-    /// The name of the value's encoding in memory (OBJECT ENCODING); `None` when the key is missing or has expired.
+    /// The name of the value's encoding in memory (OBJECT ENCODING); `None` when the key is missing or has
+    /// expired.
     pub fn encoding(&self, key: &[u8], now_ms: u64) -> Option<&'static str> {
         self.live_entry(key, now_ms).map(Entry::encoding)
     }
@@ -208,8 +210,8 @@ impl Keyspace {
         }
     }
 
-    /// A number that depends only on keys, types, contents and expiries, not on their order or encoding. Equal
-    /// keyspaces have equal digests.
+    /// A number that depends only on keys, types, contents and expiries, not on their order or encoding.
+    /// Equal keyspaces have equal digests.
     pub fn digest(&self) -> u64 {
         let each = self.keys.iter();
         each.map(|entry| digest::of_key(entry.key(), entry.value(), entry.expires_at_ms()))
@@ -291,10 +293,10 @@ impl Keyspace {
         }
     }
 
-    /// Changes the collection at a key. When the key is missing, `create` makes the collection; without `create`
-    /// nothing happens and the result is `None`. `change` returns whether the collection is empty afterwards; the key
-    /// is then removed. `change` gets `None` for a string in the key's own block. When `change` fails, it must have
-    /// changed nothing.
+    /// Changes the collection at a key. When the key is missing, `create` makes the collection; without
+    /// `create` nothing happens and the result is `None`. `change` returns whether the collection is empty
+    /// afterwards; the key is then removed. `change` gets `None` for a string in the key's own block. When
+    /// `change` fails, it must have changed nothing.
     pub(crate) fn change_value<R, E>(
         &mut self,
         key: &[u8],
@@ -322,7 +324,8 @@ impl Keyspace {
         Ok(Some(result))
     }
 
-    /// Sets or removes (`None`) the key's expiry. Returns `false` when the key is missing or had this expiry already.
+    /// Sets or removes (`None`) the key's expiry. Returns `false` when the key is missing or had this expiry
+    /// already.
     pub(crate) fn set_expiry(&mut self, key: &[u8], expires_at_ms: Option<u64>) -> bool {
         let mut is_other = false;
         self.change_entry(hash_of(key), key, |entry| {
@@ -334,8 +337,8 @@ impl Keyspace {
         is_other
     }
 
-    /// Loads a key of an image, with its value in the value format, and replaces what the key held. With `is_more` the
-    /// value is a further part that is added to what the key holds.
+    /// Loads a key of an image, with its value in the value format, and replaces what the key held. With
+    /// `is_more` the value is a further part that is added to what the key holds.
     pub(crate) fn load(
         &mut self,
         key: &[u8],
@@ -377,7 +380,8 @@ impl Keyspace {
         self.keys.scan(&KeyInElement, cursor, count, show)
     }
 
-    /// Takes the key's value out and leaves an empty one of the same type. `None` for a string in the key's own block.
+    /// Takes the key's value out and leaves an empty one of the same type. `None` for a string in the key's
+    /// own block.
     pub(crate) fn detach(&mut self, key: &[u8]) -> Option<HeaderValue> {
         let mut detached = None;
         self.change_entry(hash_of(key), key, |entry| {
@@ -428,7 +432,8 @@ impl Keyspace {
     }
 }
 
-/// Bytes that count for a deferred free. 0 for a string: it is one allocation, which is freed at once however long it is.
+/// Bytes that count for a deferred free. 0 for a string: it is one allocation, which is freed at once however
+/// long it is.
 fn bytes_to_free(entry: &Entry) -> usize {
     if entry.is_string() { 0 } else { entry.memory_bytes() }
 }
@@ -442,8 +447,8 @@ fn expiry_after(expiry: Expiry, before: Option<u64>) -> Option<u64> {
     }
 }
 
-/// Limits an expiry time to the range that the log's format can express and that images can tell from "never". So a key
-/// has the same expiry live and after a replay.
+/// Limits an expiry time to the range that the log's format can express and that images can tell from
+/// "never". So a key has the same expiry live and after a replay.
 pub(crate) fn expiry_as_logged(at_ms: u64) -> u64 {
     at_ms.clamp(1, i64::MAX as u64)
 }

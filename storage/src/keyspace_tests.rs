@@ -5,7 +5,8 @@ use crate::apply::apply;
 use crate::mutation::{DeleteReason, ListEnd, Mutation, SmallList};
 use std::collections::BTreeMap;
 
-/// Collections of all types, small and large. The random numbers decide the order in which keys and elements are added.
+/// Collections of all types, small and large. The random numbers decide the order in which keys and elements
+/// are added.
 fn keys_in_some_order(rng: &mut fastrand::Rng) -> Keyspace {
     let text = |kind: &str, number: usize| format!("{kind} {number}").into_bytes();
     let mut keys = Keyspace::default();

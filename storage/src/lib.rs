@@ -1,6 +1,6 @@
-//! Storage of one holdfast node: slots, data types, the write-ahead log, checkpoints and recovery. This crate uses no
-//! sockets and does not know RESP. The modules are listed in layer order, lowest first: a module uses only modules
-//! above it in this list.
+//! Storage of one holdfast node: slots, data types, the write-ahead log, checkpoints and recovery. This crate
+//! uses no sockets and does not know RESP. The modules are listed in layer order, lowest first: a module uses
+//! only modules above it in this list.
 
 /// Files, clocks, threads and randomness. Other modules access them only through this one.
 pub mod platform;

@@ -1,6 +1,6 @@
-//! The arithmetic of INCRBYFLOAT and HINCRBYFLOAT: x87's 80-bit `long double` in software, so that results equal those
-//! of Redis on every machine. It has only what these commands need: parsing as `strtold` does, addition, and printing
-//! as `%.17Lf` without trailing zeros.
+//! The arithmetic of INCRBYFLOAT and HINCRBYFLOAT: x87's 80-bit `long double` in software, so that results
+//! equal those of Redis on every machine. It has only what these commands need: parsing as `strtold` does,
+//! addition, and printing as `%.17Lf` without trailing zeros.
 
 use std::fmt;
 use std::ops::{Add, Neg};
@@ -24,7 +24,8 @@ pub struct LongDouble {
 /// A number without its sign.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Magnitude {
-    /// `mantissa × 2^exponent`. The mantissa's top bit is set, unless the exponent is the smallest one or the number is zero.
+    /// `mantissa × 2^exponent`. The mantissa's top bit is set, unless the exponent is the smallest one or the
+    /// number is zero.
     Finite {
         mantissa: u64,
         exponent: i32,
@@ -48,8 +49,8 @@ impl LongDouble {
     pub const MAX: Self =
         Self { negative: false, magnitude: Magnitude::Finite { mantissa: u64::MAX, exponent: EXPONENT_MAX } };
 
-    /// Parses the whole text as C's `strtold` does (`inf`, `+1`, `.5`, `0x1p3` included). Leading spaces and NaN are
-    /// refused, and so are numbers that overflow to infinity or underflow to zero.
+    /// Parses the whole text as C's `strtold` does (`inf`, `+1`, `.5`, `0x1p3` included). Leading spaces and
+    /// NaN are refused, and so are numbers that overflow to infinity or underflow to zero.
     pub fn parse(text: &[u8]) -> Option<Self> {
         if text.len() >= TEXT_BYTES_MAX {
             return None;
@@ -112,7 +113,8 @@ impl Add for LongDouble {
         if (a_exponent, a) < (b_exponent, b) {
             return other + self;
         }
-        // The larger number has 63 free bits below it for the bits of the smaller one. Bits still lower only decide ties.
+        // The larger number has 63 free bits below it for the bits of the smaller one. Bits still lower only
+        // decide ties.
         let shift = (a_exponent - b_exponent).unsigned_abs();
         let (a, b) = (u128::from(a) << 63, u128::from(b) << 63);
         let low = b.checked_shr(shift).unwrap_or(0);
@@ -123,8 +125,8 @@ impl Add for LongDouble {
     }
 }
 
-/// Rounds `number × 2^exponent` to the nearest number, ties to even. `inexact`: the true value is greater, by less than
-/// one in the last place.
+/// Rounds `number × 2^exponent` to the nearest number, ties to even. `inexact`: the true value is greater, by
+/// less than one in the last place.
 fn round(number: u128, exponent: i32, inexact: bool) -> Magnitude {
     let bits = 128 - number.leading_zeros() as i32;
     // Number of bits that do not fit: more than 64, or below the smallest exponent.
@@ -289,7 +291,8 @@ impl Natural {
         self.bits() * 30_103 / 100_000 + 1
     }
 
-    /// `self × 2^exponent`, rounded. `inexact`: the true value is greater, by less than one. `None` when the result is infinite or zero.
+    /// `self × 2^exponent`, rounded. `inexact`: the true value is greater, by less than one. `None` when the
+    /// result is infinite or zero.
     fn rounded(&self, exponent: i64, inexact: bool) -> Option<Magnitude> {
         let skipped = self.0.len().saturating_sub(2);
         let top = self.0.iter().skip(skipped).rev().fold(0, |top, &limb| top << 64 | u128::from(limb));

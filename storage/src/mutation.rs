@@ -1,5 +1,6 @@
-//! FORMAT: mutations, the changes that records of the log hold. A record's body is a MessagePack array of mutations.
-//! Each mutation is an array `[opcode, field, …]` with the fields in the order in which they are declared below.
+//! FORMAT: mutations, the changes that records of the log hold. A record's body is a MessagePack array of
+//! mutations. Each mutation is an array `[opcode, field, …]` with the fields in the order in which they are
+//! declared below.
 //!
 //! ```text
 //! body     = array(count) mutation…
@@ -9,10 +10,10 @@
 //! stream's ID = two uints: ms, number; a list of IDs, or of IDs with a count = one flat array of uints
 //! ```
 //!
-//! A mutation records the effect of a command, not its arguments: the absolute expiry time, the random members that
-//! were chosen, the computed float. So applying it needs no clock and no random numbers, and gives the same state on
-//! every node. Opcodes are never reused: a new meaning takes a new opcode. The format's version,
-//! [`MUTATION_FORMAT_VERSION`], stands in the segment header.
+//! A mutation records the effect of a command, not its arguments: the absolute expiry time, the random
+//! members that were chosen, the computed float. So applying it needs no clock and no random numbers, and
+//! gives the same state on every node. Opcodes are never reused: a new meaning takes a new opcode. The
+//! format's version, [`MUTATION_FORMAT_VERSION`], stands in the segment header.
 //!
 //! The modules are listed in layer order, lowest first.
 
@@ -35,11 +36,12 @@ pub use fields::{Bin, DeleteReason, Expiry, FieldValue};
 use fields::{Elements, Field};
 use msgpack::Encoder;
 
-/// Version of the mutation format; a reader refuses a higher one. Version 2 brought databases, streams, fields that
-/// expire and values in parts.
+/// Version of the mutation format; a reader refuses a higher one. Version 2 brought databases, streams,
+/// fields that expire and values in parts.
 pub const MUTATION_FORMAT_VERSION: u8 = 2;
 
-/// Defines [`Mutation`] with its format: each variant has the fields in the order in which they are written, and its opcode.
+/// Defines [`Mutation`] with its format: each variant has the fields in the order in which they are written,
+/// and its opcode.
 macro_rules! mutations {
     (
         $(#[$about:meta])*
@@ -69,8 +71,8 @@ macro_rules! mutations {
                 }
             }
 
-            /// The mutation's key, which is its first byte string. For `Rename` and `Copy` it is the source; `None` for
-            /// mutations of whole databases.
+            /// The mutation's key, which is its first byte string. For `Rename` and `Copy` it is the source;
+            /// `None` for mutations of whole databases.
             pub fn key(&self) -> Option<&[u8]> {
                 match self {
                     $(Self::$name $({ $($field),* })? => {
@@ -113,7 +115,8 @@ macro_rules! mutations {
 }
 
 mutations! {
-    /// One deterministic change to one slot. A collection that becomes empty is removed with its key, except a stream.
+    /// One deterministic change to one slot. A collection that becomes empty is removed with its key, except
+    /// a stream.
     #[derive(Clone, PartialEq, Debug)]
     #[allow(missing_docs, reason = "each variant's sentence names its fields")]
     pub enum Mutation<'a> {
@@ -121,7 +124,8 @@ mutations! {
         SetString { key: Bin<'a>, value: Bin<'a>, expiry: Expiry } = 1,
         /// Sets the key to this integer, as a string; its expiry stays.
         SetInteger { key: Bin<'a>, value: i64 } = 2,
-        /// Overwrites the string from `offset` on with `bytes`, after padding it with zeros up to there. Creates the key when it is missing.
+        /// Overwrites the string from `offset` on with `bytes`, after padding it with zeros up to there.
+        /// Creates the key when it is missing.
         SpliceString { key: Bin<'a>, offset: u64, bytes: Bin<'a> } = 3,
         /// Deletes the key.
         Delete { key: Bin<'a>, reason: DeleteReason } = 4,
@@ -129,7 +133,8 @@ mutations! {
         ExpireAt { key: Bin<'a>, at_ms: u64 } = 5,
         /// Removes the key's expiry.
         Persist { key: Bin<'a> } = 6,
-        /// Moves the value and expiry of `from` to `to`, and deletes `from`. Both are keys of the record's slot.
+        /// Moves the value and expiry of `from` to `to`, and deletes `from`. Both are keys of the record's
+        /// slot.
         Rename { from: Bin<'a>, to: Bin<'a> } = 7,
         /// Copies the value and expiry of `from` to `to`. Both are keys of the record's slot.
         Copy { from: Bin<'a>, to: Bin<'a> } = 8,
@@ -175,8 +180,8 @@ mutations! {
         StreamTrim { key: Bin<'a>, count: u64 } = 28,
         /// Sets the stream's counters; creates the stream when it is missing.
         StreamSet { key: Bin<'a>, counters: Counters } = 29,
-        /// Sets the last entry that was delivered to the group, and how many of all entries ever added it has read (`None`:
-        /// unknown). Creates the group when it is missing.
+        /// Sets the last entry that was delivered to the group, and how many of all entries ever added it has
+        /// read (`None`: unknown). Creates the group when it is missing.
         GroupSet { key: Bin<'a>, group: Bin<'a>, last_id: StreamId, entries_read: Option<u64> } = 30,
         /// Deletes the group.
         GroupDelete { key: Bin<'a>, group: Bin<'a> } = 31,
@@ -184,16 +189,19 @@ mutations! {
         ConsumerSet { key: Bin<'a>, group: Bin<'a>, consumer: Bin<'a>, at_ms: u64 } = 32,
         /// Deletes the consumer and its pending entries.
         ConsumerDelete { key: Bin<'a>, group: Bin<'a>, consumer: Bin<'a> } = 33,
-        /// The entries after the group's last delivered one, up to and including `upto`, were delivered to the consumer at
-        /// `at_ms` and are now pending. `upto` becomes the group's last delivered entry; `entries_read` as in `GroupSet`.
+        /// The entries after the group's last delivered one, up to and including `upto`, were delivered to
+        /// the consumer at `at_ms` and are now pending. `upto` becomes the group's last delivered entry;
+        /// `entries_read` as in `GroupSet`.
         Deliver {
             key: Bin<'a>, group: Bin<'a>, consumer: Bin<'a>, at_ms: u64, upto: StreamId, entries_read: Option<u64>
         } = 34,
-        /// Makes these pending entries the consumer's: last delivered at `at_ms`, each as often as the number beside its ID says.
+        /// Makes these pending entries the consumer's: last delivered at `at_ms`, each as often as the number
+        /// beside its ID says.
         Claim { key: Bin<'a>, group: Bin<'a>, consumer: Bin<'a>, at_ms: u64, entries: Vec<(StreamId, u32)> } = 35,
         /// Removes these entries from the group's pending ones: they were acknowledged.
         Acknowledge { key: Bin<'a>, group: Bin<'a>, ids: Vec<StreamId> } = 36,
-        /// Sets the expiry time of these fields of a hash: wall-clock time in milliseconds since 1970; 0 removes their expiry.
+        /// Sets the expiry time of these fields of a hash: wall-clock time in milliseconds since 1970; 0
+        /// removes their expiry.
         FieldsExpireAt { key: Bin<'a>, at_ms: u64, fields: SmallList<Bin<'a>> } = 37,
         /// Deletes these fields of a hash, because their expiry time had passed.
         FieldsExpired { key: Bin<'a>, fields: SmallList<Bin<'a>> } = 38,

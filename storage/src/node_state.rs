@@ -1,6 +1,7 @@
-//! FORMAT: the node's small state, kept in sled; no other module uses sled. It has rows that say where each slot's
-//! image is, and small notes that may be lost. It is an index and never the only copy of anything: at every start it is
-//! checked against the image files, and rebuilt from them when they differ (see `checkpoint/manifest.rs`).
+//! FORMAT: the node's small state, kept in sled; no other module uses sled. It has rows that say where each
+//! slot's image is, and small notes that may be lost. It is an index and never the only copy of anything: at
+//! every start it is checked against the image files, and rebuilt from them when they differ (see
+//! `checkpoint/manifest.rs`).
 //!
 //! ```text
 //! tree "images"  see image_rows.rs
@@ -8,12 +9,12 @@
 //! ```
 //!
 //! Known faults of sled 0.34, and how this module avoids them:
-//! * Its flush is not durable. `sync_file_range.rs` turns the flush into an fdatasync; opening checks that this works.
-//!   In addition, this module syncs the file after each flush, and the directory after opening.
-//! * It writes pages that are larger than a quarter of its segment size to files that it never syncs. A page holds at
-//!   most 31 records, so records of at most 16 KiB in segments of 2 MiB never reach that size.
-//! * It panics on unexpected data, when opening or later. It therefore runs on a thread of its own, where panics are
-//!   caught. After any failure this module answers every call with that failure.
+//! * Its flush is not durable. `sync_file_range.rs` turns the flush into an fdatasync; opening checks that
+//!   this works. In addition, this module syncs the file after each flush, and the directory after opening.
+//! * It writes pages that are larger than a quarter of its segment size to files that it never syncs. A page
+//!   holds at most 31 records, so records of at most 16 KiB in segments of 2 MiB never reach that size.
+//! * It panics on unexpected data, when opening or later. It therefore runs on a thread of its own, where
+//!   panics are caught. After any failure this module answers every call with that failure.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -113,9 +114,9 @@ impl NodeState {
     /// Opens the state in directory `path`, creating it when missing, and reads its image rows.
     ///
     /// # Errors
-    /// When sled fails, panics, or takes longer than a minute, or when the rows differ from those that were last
-    /// written. Nothing is lost, because the image files have the same data: set the directory aside (the failed state
-    /// may still be open), open again, and write the rows anew.
+    /// When sled fails, panics, or takes longer than a minute, or when the rows differ from those that were
+    /// last written. Nothing is lost, because the image files have the same data: set the directory aside
+    /// (the failed state may still be open), open again, and write the rows anew.
     pub fn open(path: &Path) -> Result<(Self, ImageRows), NodeStateError> {
         #[cfg(feature = "simulation")]
         if simulation::disk::of(path).is_some() {
@@ -176,8 +177,8 @@ impl NodeState {
         })
     }
 
-    /// Writes the `changed` rows of `all`, and removes those that `all` does not have. Writes the stamp of `all` with
-    /// them, atomically. Returns when everything is durable.
+    /// Writes the `changed` rows of `all`, and removes those that `all` does not have. Writes the stamp of
+    /// `all` with them, atomically. Returns when everything is durable.
     ///
     /// # Errors
     /// When the rows cannot be made durable; the state then answers every call with this error.
@@ -211,8 +212,8 @@ impl NodeState {
     /// Writes a note, and returns when it is durable.
     ///
     /// # Errors
-    /// When the note is too large; nothing was written then. When it cannot be written; the state then answers every
-    /// call with this error.
+    /// When the note is too large; nothing was written then. When it cannot be written; the state then
+    /// answers every call with this error.
     pub fn put_note(&self, name: &str, value: &[u8]) -> Result<(), NodeStateError> {
         let size = name.len() + value.len();
         if size > NOTE_SIZE_MAX {
@@ -347,8 +348,9 @@ fn serve(path: &Path, opened: &mpsc::Sender<Result<ImageRows, NodeStateError>>, 
     }
 }
 
-/// Waits until sled has released its lock on the file. Its thread pool may hold the lock for a moment after the last
-/// handle in this process was dropped. Other processes are kept out by the lock on the data directory.
+/// Waits until sled has released its lock on the file. Its thread pool may hold the lock for a moment after
+/// the last handle in this process was dropped. Other processes are kept out by the lock on the data
+/// directory.
 fn wait_for_lock(path: &Path) -> std::io::Result<()> {
     let file = match files::open_read(&path.join("db")) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),

@@ -109,7 +109,8 @@ fn sled_panicking_at_open_is_an_error() {
     bytes.iter_mut().step_by(97).for_each(|byte| *byte ^= 0x55);
     fs::write(&db, bytes).unwrap();
     let outcome = NodeState::open(&path);
-    // sled may also take the damaged file for an empty state. It never returns other rows than those that were written.
+    // sled may also take the damaged file for an empty state. It never returns other rows than those that
+    // were written.
     if let Ok((_, found)) = outcome {
         assert_eq!(found, ImageRows::default());
     }

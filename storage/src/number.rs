@@ -37,8 +37,9 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
     }
 }
 
-/// Parses a double as Redis's `string2d` does. The whole text must be a number for `strtod` (`inf`, `+1`, `.5`, `0x10`
-/// included). Leading spaces and NaN are refused, and so are numbers that overflow to infinity or underflow to zero.
+/// Parses a double as Redis's `string2d` does. The whole text must be a number for `strtod` (`inf`, `+1`,
+/// `.5`, `0x10` included). Leading spaces and NaN are refused, and so are numbers that overflow to infinity
+/// or underflow to zero.
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
     let number = parse_f64_lossy(text)?;
     let overflow = number.is_infinite() && !spells_infinity(text);
@@ -46,7 +47,8 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
     (!overflow && !underflow).then_some(number)
 }
 
-/// As [`parse_f64`], but a number out of range becomes infinity or zero. Redis does this for the bounds of score ranges.
+/// As [`parse_f64`], but a number out of range becomes infinity or zero. Redis does this for the bounds of
+/// score ranges.
 pub fn parse_f64_lossy(text: &[u8]) -> Option<f64> {
     if let Some(number) = parse_hexadecimal(text) {
         return Some(number);
@@ -79,8 +81,8 @@ fn is_hexadecimal(text: &[u8]) -> bool {
     matches!(unsigned(text), [b'0', b'x' | b'X', ..])
 }
 
-/// Parses the hexadecimal numbers that C's `strtod` accepts, as `0x1f` or `-0x1.8p3`. Digits beyond the 64th bit are
-/// truncated, not rounded.
+/// Parses the hexadecimal numbers that C's `strtod` accepts, as `0x1f` or `-0x1.8p3`. Digits beyond the 64th
+/// bit are truncated, not rounded.
 fn parse_hexadecimal(text: &[u8]) -> Option<f64> {
     if !is_hexadecimal(text) {
         return None;
@@ -151,8 +153,8 @@ impl Deref for NumberText {
     }
 }
 
-/// Prints a double as Redis's `d2string` does: whole numbers below 2^62 without a fraction, everything else with the
-/// fewest digits that read back as the same double, laid out as `fpconv_dtoa` does.
+/// Prints a double as Redis's `d2string` does: whole numbers below 2^62 without a fraction, everything else
+/// with the fewest digits that read back as the same double, laid out as `fpconv_dtoa` does.
 pub fn format_f64(number: f64) -> NumberText {
     if number.is_nan() {
         return NumberText::of(b"nan");
@@ -206,7 +208,8 @@ impl Digits {
     }
 }
 
-/// Places the decimal point as `fpconv_dtoa` does: plain notation while that is short enough, scientific otherwise.
+/// Places the decimal point as `fpconv_dtoa` does: plain notation while that is short enough, scientific
+/// otherwise.
 fn lay_out(negative: bool, Digits { digits, count, exponent }: &Digits) -> NumberText {
     let (digits, count, exponent) = (&digits[..*count], *count as i32, *exponent);
     let magnitude = exponent + count - 1;

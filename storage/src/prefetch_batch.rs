@@ -1,8 +1,8 @@
-//! Prefetches the memory that a batch of requests or records will need. To find a key takes several reads of memory,
-//! each of which depends on the one before. But memory serves sixteen such reads in parallel in the time of one. So the
-//! batch is prefetched stage by stage: first all slots, then the lines of their tables, then the blocks of the keys.
-//! When the whole batch is about one key, the members of its value are prefetched instead. Prefetching changes no data
-//! and may be left out.
+//! Prefetches the memory that a batch of requests or records will need. To find a key takes several reads of
+//! memory, each of which depends on the one before. But memory serves sixteen such reads in parallel in the
+//! time of one. So the batch is prefetched stage by stage: first all slots, then the lines of their tables,
+//! then the blocks of the keys. When the whole batch is about one key, the members of its value are
+//! prefetched instead. Prefetching changes no data and may be left out.
 
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use smallvec::SmallVec;
@@ -14,8 +14,8 @@ use crate::types::ValueRef;
 pub use crate::types::key_hash::BATCH_MAX;
 use crate::types::key_hash::hash_of;
 
-/// The words of a request that may name a member of the key's value: a hash's field and a set's member follow the key,
-/// a sorted set's member is the last word.
+/// The words of a request that may name a member of the key's value: a hash's field and a set's member follow
+/// the key, a sorted set's member is the last word.
 #[derive(Clone, Copy, Debug)]
 pub struct MemberWords<'r> {
     /// The word after the key.
@@ -27,8 +27,8 @@ pub struct MemberWords<'r> {
 /// The member words of consecutive requests on one key.
 pub type Members<'r> = SmallVec<[MemberWords<'r>; BATCH_MAX]>;
 
-/// Prefetches the members that these requests on `key` need, when the key holds a large collection. Does nothing while
-/// the slot is locked.
+/// Prefetches the members that these requests on `key` need, when the key holds a large collection. Does
+/// nothing while the slot is locked.
 pub fn prefetch_members(slots: &Slots, key: &[u8], members: &Members<'_>) {
     slots.with_if_unlocked(SlotId::of_key(key), |slot| match slot.keyspace(DatabaseId::ZERO).peek(key, 0) {
         Some(ValueRef::Hash(hash)) => hash.prefetch(members.iter().map(|words| words.next)),
@@ -70,8 +70,8 @@ impl PrefetchBatch {
         self.keys.clear();
     }
 
-    /// Prefetches what the first of these records need. The records stand one after the other and have passed their
-    /// checks. Returns the length in bytes of the records that were covered.
+    /// Prefetches what the first of these records need. The records stand one after the other and have passed
+    /// their checks. Returns the length in bytes of the records that were covered.
     pub(crate) fn records(&mut self, bytes: &[u8], slots: &Slots) -> usize {
         let mut at = 0;
         while !self.is_full() && at < bytes.len() {

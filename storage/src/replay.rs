@@ -1,7 +1,7 @@
-//! Applies a log on several threads. All records of a slot go to the same thread, in the log's order. Slots are
-//! independent of each other, so no other order matters. The thread that reads the log checks the records and sends
-//! them to the others in batches, with few batches in flight. When one thread is enough, the reading thread applies the
-//! records itself.
+//! Applies a log on several threads. All records of a slot go to the same thread, in the log's order. Slots
+//! are independent of each other, so no other order matters. The thread that reads the log checks the records
+//! and sends them to the others in batches, with few batches in flight. When one thread is enough, the
+//! reading thread applies the records itself.
 //!
 //! The error is the same as with one thread: the earliest record that cannot be applied.
 
@@ -71,8 +71,8 @@ pub(crate) struct Replay<'scope> {
     outcome: &'scope Outcome,
 }
 
-/// Calls `feed` with a [`Replay`] that applies records on `count` threads. All records are applied once `feed` has
-/// called [`Replay::close`].
+/// Calls `feed` with a [`Replay`] that applies records on `count` threads. All records are applied once
+/// `feed` has called [`Replay::close`].
 ///
 /// # Errors
 /// When the threads cannot be started; `feed` was not called then.
@@ -108,7 +108,8 @@ fn apply(slots: &Slots, waiting: &Receiver<Batch>, outcome: &Outcome) {
             let record = view_checked_record(rest, lsn);
             match slots.apply_record(&record) {
                 Ok(is_new) => applied += u64::from(is_new),
-                // Skips all later records of this thread. Draining the channel keeps the reading thread from blocking on it.
+                // Skips all later records of this thread. Draining the channel keeps the reading thread from
+                // blocking on it.
                 Err(error) => {
                     outcome.refuse(lsn, error);
                     return waiting.iter().for_each(drop);
@@ -121,7 +122,8 @@ fn apply(slots: &Slots, waiting: &Receiver<Batch>, outcome: &Outcome) {
 }
 
 impl Replay<'_> {
-    /// Takes a record to apply. Returns `false` when an earlier record could not be applied, so that further records are useless.
+    /// Takes a record to apply. Returns `false` when an earlier record could not be applied, so that further
+    /// records are useless.
     pub(crate) fn push(&mut self, record: &RecordView<'_>) -> bool {
         if self.workers.is_empty() {
             return self.apply_here(record);

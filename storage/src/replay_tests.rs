@@ -55,8 +55,8 @@ fn push(log: &Log, slot: u16, sequence: u64, number: u64) -> Lsn {
     log.append(&mut bytes).expect("the log takes the record")
 }
 
-/// Fills a log with `records` records over 50 slots. The records at `skips` leave out a sequence number of their slot.
-/// Returns the LSNs of those records.
+/// Fills a log with `records` records over 50 slots. The records at `skips` leave out a sequence number of
+/// their slot. Returns the LSNs of those records.
 fn fill(path: &Path, records: u64, skips: &[u64]) -> Vec<Lsn> {
     let log = open(path, &mut |_: &RecordView<'_>| -> Result<(), VisitError> { Ok(()) }).expect("a new log");
     let mut sequences = [0; 50];

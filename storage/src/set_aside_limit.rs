@@ -1,13 +1,13 @@
-//! Limits the disk space of data that were set aside instead of deleted: the truncated tails of logs after a failover,
-//! logs that a full copy replaced, and damaged segments. Beyond a limit the oldest are removed.
+//! Limits the disk space of data that were set aside instead of deleted: the truncated tails of logs after a
+//! failover, logs that a full copy replaced, and damaged segments. Beyond a limit the oldest are removed.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::platform::files;
 
-/// Removes the oldest entries of `folder` whose names begin with `prefix`, until all of them take at most `bytes_max`
-/// bytes. The newest one always stays. A missing folder counts as empty.
+/// Removes the oldest entries of `folder` whose names begin with `prefix`, until all of them take at most
+/// `bytes_max` bytes. The newest one always stays. A missing folder counts as empty.
 ///
 /// # Errors
 /// When the operating system reports an error. Some entries may have been removed; the next call tries again.

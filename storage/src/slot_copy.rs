@@ -1,17 +1,18 @@
-//! Copies a slot as of one moment while commands continue to change it. The copy is made in steps, each of which holds
-//! the slot's lock for a short time, and no second copy of the data is kept in memory. When a mutation is about to
-//! change something that the copy has not reached yet, that is copied first ([`SlotCopies::save_before`]) and skipped later.
-//! So the parts together are the slot as it was when the copy began.
+//! Copies a slot as of one moment while commands continue to change it. The copy is made in steps, each of
+//! which holds the slot's lock for a short time, and no second copy of the data is kept in memory. When a
+//! mutation is about to change something that the copy has not reached yet, that is copied first
+//! ([`SlotCopies::save_before`]) and skipped later. So the parts together are the slot as it was when the
+//! copy began.
 //!
-//! Small values are copied as a whole, large ones element by element: a hash's fields and a set's members in the order
-//! of scans, a sorted set's members in ascending order, a list's elements from the head, a string's bytes from the
-//! front. When a large value is about to be deleted or replaced, the copy takes it over.
+//! Small values are copied as a whole, large ones element by element: a hash's fields and a set's members in
+//! the order of scans, a sorted set's members in ascending order, a list's elements from the head, a string's
+//! bytes from the front. When a large value is about to be deleted or replaced, the copy takes it over.
 //!
-//! Several copies of a slot can be in progress at once ([`SlotCopies`]), so that a checkpoint does not wait for a slow
-//! replica. They share the values that they take over.
+//! Several copies of a slot can be in progress at once ([`SlotCopies`]), so that a checkpoint does not wait
+//! for a slow replica. They share the values that they take over.
 //!
-//! This module locks nothing. The slot owns its copies and calls them under its own lock. The modules are listed in layer order, lowest
-//! first.
+//! This module locks nothing. The slot owns its copies and calls them under its own lock. The modules are
+//! listed in layer order, lowest first.
 
 /// Copies a long string.
 mod text;
@@ -52,8 +53,8 @@ pub(crate) type EmitOfSlot<'e> = &'e mut dyn FnMut(DatabaseId, &[u8], Option<u64
 pub(crate) struct Stepped {
     /// The copy is complete.
     pub(crate) is_done: bool,
-    /// A value that the copy had taken over and has finished. The caller drops it after it has unlocked the slot,
-    /// because that may take long.
+    /// A value that the copy had taken over and has finished. The caller drops it after it has unlocked the
+    /// slot, because that may take long.
     pub(crate) garbage: Option<Arc<HeaderValue>>,
 }
 
@@ -65,7 +66,8 @@ pub(crate) struct CopyNumber(u32);
 #[derive(Default)]
 pub(crate) struct SlotCopies {
     running: Vec<Running>,
-    /// Number of the newest copy. Numbers are not reused, so that no caller continues another's copy by mistake.
+    /// Number of the newest copy. Numbers are not reused, so that no caller continues another's copy by
+    /// mistake.
     last: u32,
 }
 
@@ -137,7 +139,8 @@ impl SlotCopies {
         }
     }
 
-    /// Must be called before the mutation is applied to this database, so that the copies can save what it changes.
+    /// Must be called before the mutation is applied to this database, so that the copies can save what it
+    /// changes.
     ///
     /// # Errors
     /// When the mutation cannot be applied. Nothing was changed then.
@@ -167,7 +170,8 @@ impl SlotCopies {
     }
 }
 
-/// Lets every copy save what the mutation is about to change. Returns `false` when the copies cannot continue and have to begin anew.
+/// Lets every copy save what the mutation is about to change. Returns `false` when the copies cannot continue
+/// and have to begin anew.
 fn save_before(
     copies: &mut [&mut SlotCopy],
     keys: &mut Keyspace,
@@ -196,8 +200,8 @@ fn save_before(
                 if let Some(large) = copy.save_or_find_large(keys, key) {
                     match keys.entry_and_size(key) {
                         Some((entry, _)) => large.save_before(entry.value(), other),
-                        // The mutations before removed the collection element by element, and all elements were copied
-                        // then. This mutation creates a new value.
+                        // The mutations before removed the collection element by element, and all elements
+                        // were copied then. This mutation creates a new value.
                         None => large.location = ValueLocation::Taken(None),
                     }
                 }
@@ -207,7 +211,8 @@ fn save_before(
     Ok(true)
 }
 
-/// The key's value is about to be replaced or deleted. All copies that have not finished it take it over and share it.
+/// The key's value is about to be replaced or deleted. All copies that have not finished it take it over and
+/// share it.
 fn replaced(
     copies: &mut [&mut SlotCopy],
     keys: &mut Keyspace,
@@ -289,8 +294,8 @@ impl SlotCopy {
         Stepped::default()
     }
 
-    /// A mutation is about to change the key. A small value that was not copied yet is saved now. For a large one that
-    /// is still being copied, its progress is returned.
+    /// A mutation is about to change the key. A small value that was not copied yet is saved now. For a large
+    /// one that is still being copied, its progress is returned.
     fn save_or_find_large(&mut self, keys: &Keyspace, key: &[u8]) -> Option<&mut LargeValueCopy> {
         let is_it = |large: &LargeValueCopy| matches!(&large.location, ValueLocation::Key(location) if **location == *key);
         if let Some(index) = self.large.iter().position(is_it) {

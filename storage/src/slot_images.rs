@@ -1,5 +1,5 @@
-//! Images of slots. An image is made while the slot serves commands: in one step when it is small, in several when it is large. Images
-//! are loaded into slots at a start and during a full copy.
+//! Images of slots. An image is made while the slot serves commands: in one step when it is small, in several
+//! when it is large. Images are loaded into slots at a start and during a full copy.
 
 use holdfast_ids::{Epoch, ShardId, SlotId};
 
@@ -12,7 +12,8 @@ use crate::types::value_format::{self, VALUE_FORMAT_VERSION};
 
 /// A slot that takes at most this many bytes of memory is copied in one step.
 const COPY_WHOLE_BYTES: usize = 128 << 10;
-/// Of a larger slot this many bytes are copied under its lock at a time; the lock is released between the steps.
+/// Of a larger slot this many bytes are copied under its lock at a time; the lock is released between the
+/// steps.
 const COPY_STEP_BYTES: usize = 64 << 10;
 
 /// Makes images of slots.

@@ -1,6 +1,6 @@
 //! FORMAT: the notes that a slot has while it moves between shards, and afterwards. A note is a string in
-//! [`DatabaseId::SYSTEM`], with a name that no function library can have. So notes are in the log, on the replicas and
-//! in the images, and a successor of the master can continue a move.
+//! [`DatabaseId::SYSTEM`], with a name that no function library can have. So notes are in the log, on the
+//! replicas and in the images, and a successor of the master can continue a move.
 //!
 //! ```text
 //! :moving   "out " shard        the slot is moving to that shard; its keys here are deleted when that shard owns it
@@ -59,12 +59,14 @@ impl MoveNote {
     }
 }
 
-/// Whether this key of [`holdfast_ids::DatabaseId::SYSTEM`] is a note about a slot's move, not a function library.
+/// Whether this key of [`holdfast_ids::DatabaseId::SYSTEM`] is a note about a slot's move, not a function
+/// library.
 pub fn is_note(key: &[u8]) -> bool {
     key.starts_with(b":")
 }
 
-/// The fencing token for the slot's next record in this epoch. `notes` are the slot's keys in [`holdfast_ids::DatabaseId::SYSTEM`].
+/// The fencing token for the slot's next record in this epoch. `notes` are the slot's keys in
+/// [`holdfast_ids::DatabaseId::SYSTEM`].
 pub(crate) fn next_token(notes: &Keyspace, newest: SlotSequence, epoch: Epoch) -> i64 {
     own_number(newest.next(), epoch).saturating_add(token_offset(notes))
 }

@@ -1,6 +1,6 @@
-//! The changes of one command, transaction or script in one slot, encoded as the records that its commit appends. This
-//! is one record, unless its body would exceed the log's record size. Several records of a command form a group, which
-//! counts as a whole or not at all.
+//! The changes of one command, transaction or script in one slot, encoded as the records that its commit
+//! appends. This is one record, unless its body would exceed the log's record size. Several records of a
+//! command form a group, which counts as a whole or not at all.
 
 use holdfast_ids::{DatabaseId, Epoch, SlotId, SlotSequence};
 
@@ -9,8 +9,8 @@ use crate::mutation::{BodyBuilder, Mutation};
 use crate::platform::sabotage::{self, Switch};
 use crate::split_mutation::split_mutation;
 
-/// The records of one slot. Space for the record's header is left in front of each body, so that finishing a record
-/// moves no bytes. The memory is reused from command to command.
+/// The records of one slot. Space for the record's header is left in front of each body, so that finishing a
+/// record moves no bytes. The memory is reused from command to command.
 pub(crate) struct SlotRecords {
     /// Bodies of the records before the last one, in order.
     full: Vec<Vec<u8>>,
@@ -34,10 +34,11 @@ pub(crate) struct Stamp {
 }
 
 impl SlotRecords {
-    /// Adds a mutation of this database. When it would make the record exceed `record_size`, it begins a new record, or
-    /// is divided among several.
+    /// Adds a mutation of this database. When it would make the record exceed `record_size`, it begins a new
+    /// record, or is divided among several.
     pub(crate) fn push(&mut self, database: DatabaseId, mutation: &Mutation<'_>, record_size: usize) {
-        // The value of a large collection that moves to another slot can exceed the 4 GiB that one field of a record can hold.
+        // The value of a large collection that moves to another slot can exceed the 4 GiB that one field of a
+        // record can hold.
         if matches!(mutation, Mutation::Restore { value, .. } if value.len() > record_size) {
             return self.push_split(database, mutation, record_size);
         }
@@ -105,8 +106,9 @@ impl SlotRecords {
         record
     }
 
-    /// Finishes all records. They get the sequence numbers after `sequence`, which is set to the last one. `left` is
-    /// the number of records that the command has yet to finish, in this slot and the following ones.
+    /// Finishes all records. They get the sequence numbers after `sequence`, which is set to the last one.
+    /// `left` is the number of records that the command has yet to finish, in this slot and the following
+    /// ones.
     pub(crate) fn finish(
         &mut self,
         slot: SlotId,

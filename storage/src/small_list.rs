@@ -3,7 +3,8 @@
 use std::fmt::{Debug, Formatter};
 use std::ops::Deref;
 
-/// A list of any length. It replaces `SmallVec`, which is not covariant: mutations borrow from requests and records.
+/// A list of any length. It replaces `SmallVec`, which is not covariant: mutations borrow from requests and
+/// records.
 #[derive(Clone)]
 pub struct SmallList<T>(Items<T>);
 

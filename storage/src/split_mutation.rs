@@ -1,20 +1,22 @@
-//! Divides a mutation that is too long for one record into several shorter ones with the same effect. A string can be
-//! divided anywhere, a collection between two of its elements. A key or an element is never divided: the commands limit
-//! their length ([`crate::log::KEY_BYTES_MAX`], [`crate::log::ELEMENT_BYTES_MAX`]).
+//! Divides a mutation that is too long for one record into several shorter ones with the same effect. A
+//! string can be divided anywhere, a collection between two of its elements. A key or an element is never
+//! divided: the commands limit their length ([`crate::log::KEY_BYTES_MAX`],
+//! [`crate::log::ELEMENT_BYTES_MAX`]).
 
 use crate::mutation::{Bin, Expiry, ListEnd, Mutation, SmallList};
 use crate::types::value_format::{self, Item};
 
-/// The most bytes that a record needs for an element besides its contents, or for a mutation besides its key and elements.
+/// The most bytes that a record needs for an element besides its contents, or for a mutation besides its key
+/// and elements.
 const OVERHEAD: usize = 32;
 
 /// Is called with one mutation after the other.
 type Each<'e> = &'e mut dyn FnMut(&Mutation<'_>);
 
-/// Calls `each` with mutations that together have the same effect as `mutation`. Each takes at most about `bytes_max`
-/// bytes of a record. It may take more when it has a single element, or when the key is long: every part repeats the
-/// key, so each may carry as many bytes of the value as the key has. Otherwise a key nearly as long as a record would
-/// be logged again for every few bytes.
+/// Calls `each` with mutations that together have the same effect as `mutation`. Each takes at most about
+/// `bytes_max` bytes of a record. It may take more when it has a single element, or when the key is long:
+/// every part repeats the key, so each may carry as many bytes of the value as the key has. Otherwise a key
+/// nearly as long as a record would be logged again for every few bytes.
 pub(crate) fn split_mutation(mutation: &Mutation<'_>, bytes_max: usize, each: Each<'_>) {
     let Some(key) = mutation.key() else { return each(mutation) };
     let part_bytes = bytes_max.saturating_sub(key.len() + OVERHEAD).max(key.len()).max(1);

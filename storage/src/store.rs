@@ -1,5 +1,5 @@
-//! [`Store`]: a node's data directory with its slots, log and checkpoints. Upper crates open and use them through it. The modules are
-//! listed in layer order, lowest first.
+//! [`Store`]: a node's data directory with its slots, log and checkpoints. Upper crates open and use them
+//! through it. The modules are listed in layer order, lowest first.
 
 /// Whether the node has its shard's data.
 mod data_state;

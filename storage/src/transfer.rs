@@ -1,11 +1,11 @@
-//! Moves slots between two shards, as far as the data of one node are concerned. Data that come in are written as
-//! records of this shard's log, like any other change, so that replicas, restarts and images need no special handling.
-//! Data that have left are deleted in the same way.
+//! Moves slots between two shards, as far as the data of one node are concerned. Data that come in are
+//! written as records of this shard's log, like any other change, so that replicas, restarts and images need
+//! no special handling. Data that have left are deleted in the same way.
 //!
-//! This module does not decide who owns a slot. It makes sure that clients neither see nor change a slot while its
-//! owner is being decided. It deletes a slot's keys only when two conditions hold: a note among the slot's data says
-//! that it was moving ([`crate::slot_moves`]), and the caller's function, called while the slot is held, says that
-//! another shard owns it.
+//! This module does not decide who owns a slot. It makes sure that clients neither see nor change a slot
+//! while its owner is being decided. It deletes a slot's keys only when two conditions hold: a note among the
+//! slot's data says that it was moving ([`crate::slot_moves`]), and the caller's function, called while the
+//! slot is held, says that another shard owns it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -104,10 +104,11 @@ fn cleanup_for(noted: Option<MoveNote>, owner: SlotOwner) -> MoveCleanup {
     match (noted, owner) {
         (_, SlotOwner::Undecided) => MoveCleanup::Wait,
         (Some(MoveNote::Out(to)), SlotOwner::Another(shard)) if to == shard => MoveCleanup::Drop,
-        // The slot did not go to that shard. If a third shard owns it now, an operator assigned it by hand, and that
-        // shard does not have these keys.
+        // The slot did not go to that shard. If a third shard owns it now, an operator assigned it by hand,
+        // and that shard does not have these keys.
         (Some(MoveNote::Out(_)), _) => MoveCleanup::Keep,
-        // The rest of the data never came. This also holds when an operator has assigned the slot to this shard meanwhile.
+        // The rest of the data never came. This also holds when an operator has assigned the slot to this
+        // shard meanwhile.
         (Some(MoveNote::In(_)), _) => MoveCleanup::Drop,
         (Some(MoveNote::Whole(_)), SlotOwner::ThisShard) | (None, _) => MoveCleanup::Keep,
         (Some(MoveNote::Whole(from)), SlotOwner::Another(shard)) if from == shard => MoveCleanup::Drop,
@@ -129,8 +130,9 @@ pub struct IncomingSlots {
 }
 
 impl IncomingSlots {
-    /// Deletes all keys that the slots still have here, and hides the incoming ones from clients. `is_theirs` says whether a slot belongs to
-    /// `from`. It is asked while the slot is locked: an offer may come late, and the slot may have moved here meanwhile.
+    /// Deletes all keys that the slots still have here, and hides the incoming ones from clients. `is_theirs`
+    /// says whether a slot belongs to `from`. It is asked while the slot is locked: an offer may come late,
+    /// and the slot may have moved here meanwhile.
     ///
     /// # Errors
     /// When one of the slots is moving already or is not theirs, or this node cannot write.
@@ -242,9 +244,9 @@ impl IncomingSlots {
         Ok(())
     }
 
-    /// Call this when all but the latest writes of the slots are here. From now on the data are kept if this shard gets
-    /// the slots, even when a power cut prevents the rest from coming. New fencing tokens of the slots will be above
-    /// those in `tokens`.
+    /// Call this when all but the latest writes of the slots are here. From now on the data are kept if this
+    /// shard gets the slots, even when a power cut prevents the rest from coming. New fencing tokens of the
+    /// slots will be above those in `tokens`.
     ///
     /// # Errors
     /// When the notes cannot be written.
@@ -270,8 +272,8 @@ impl IncomingSlots {
         Ok(())
     }
 
-    /// Call this when all data of the slots are here. Commands for the slots wait from now on. Returns the LSN up to
-    /// which the log has to be committed before the slots may become this shard's.
+    /// Call this when all data of the slots are here. Commands for the slots wait from now on. Returns the
+    /// LSN up to which the log has to be committed before the slots may become this shard's.
     ///
     /// # Errors
     /// When the notes cannot be written.
@@ -288,7 +290,8 @@ impl IncomingSlots {
         self.slots().for_each(|slot| store.slots().set_move_state(slot, MoveState::ArrivedUndecided));
     }
 
-    /// Ends [`Self::hold`]: the source serves the slots again, or the decision takes long. Clients are sent to the source.
+    /// Ends [`Self::hold`]: the source serves the slots again, or the decision takes long. Clients are sent
+    /// to the source.
     pub fn reopen(&self, store: &Store) {
         self.slots().for_each(|slot| store.slots().set_move_state(slot, MoveState::Arriving));
     }
@@ -309,12 +312,14 @@ impl IncomingSlots {
         dropped
     }
 
-    /// Opens the slots to commands. Call this when they belong to this shard and requests are routed accordingly.
+    /// Opens the slots to commands. Call this when they belong to this shard and requests are routed
+    /// accordingly.
     pub fn open(&self, store: &Store) {
         self.slots().for_each(|slot| store.slots().open_arrived(slot));
     }
 
-    /// Ends the move of slots that stay with the source. Their notes go on hiding what could not be deleted here.
+    /// Ends the move of slots that stay with the source. Their notes go on hiding what could not be deleted
+    /// here.
     fn leave(&self, store: &Store) {
         self.slots().for_each(|slot| store.slots().set_move_state(slot, MoveState::None));
     }
@@ -323,13 +328,15 @@ impl IncomingSlots {
 /// Slots that go to another shard; the source's side of a move.
 pub struct OutgoingSlots {
     slots: Vec<SlotId>,
-    /// How many of `slots` are closed, counted from the first. Opening touches only these, because a long command may hold the others.
+    /// How many of `slots` are closed, counted from the first. Opening touches only these, because a long
+    /// command may hold the others.
     closed: AtomicUsize,
 }
 
 impl OutgoingSlots {
-    /// Notes that the slots are moving. Clients continue to use them. Also returns the LSN up to which the log has to
-    /// be committed before the slots may be handed over, so that a successor of this master knows of the move.
+    /// Notes that the slots are moving. Clients continue to use them. Also returns the LSN up to which the
+    /// log has to be committed before the slots may be handed over, so that a successor of this master knows
+    /// of the move.
     ///
     /// # Errors
     /// When one of the slots is moving already, or this node cannot write.
@@ -346,13 +353,14 @@ impl OutgoingSlots {
         Ok((Self { slots, closed: AtomicUsize::new(0) }, end))
     }
 
-    /// Closes the slots: commands for them wait from now on. Returns the end of the log, which has all of their
-    /// records, and for each slot a number above all fencing tokens that were given for it.
+    /// Closes the slots: commands for them wait from now on. Returns the end of the log, which has all of
+    /// their records, and for each slot a number above all fencing tokens that were given for it.
     ///
     /// # Errors
     /// When commands hold the slots for long, or the log cannot be written. The slots are open again then.
     pub fn close(&self, store: &Store) -> Result<(Lsn, Vec<(SlotId, i64)>), TransferError> {
-        /// How long to wait for slots that are in use, all of them together. Commands for the slots that are closed already wait meanwhile.
+        /// How long to wait for slots that are in use, all of them together. Commands for the slots that are
+        /// closed already wait meanwhile.
         const LOCKS_TIMEOUT: Duration = Duration::from_millis(20);
         let began_ns = clock::monotonic_ns();
         for &slot in self.slots.iter().filter(|_| !sabotage::is_on(Switch::MovingSlotsServed)) {
@@ -379,11 +387,13 @@ impl OutgoingSlots {
         self.slots.iter().map(|&id| (id, store.slots().with(id, |slot| token(slot)))).collect()
     }
 
-    /// Ends the move. Call this when its result is known and requests are routed accordingly. Calls `is_gone` for each
-    /// slot while the slot is held, and deletes the slot's keys when it returns `true`. Other slots stay as they are.
+    /// Ends the move. Call this when its result is known and requests are routed accordingly. Calls `is_gone`
+    /// for each slot while the slot is held, and deletes the slot's keys when it returns `true`. Other slots
+    /// stay as they are.
     ///
     /// # Errors
-    /// When this node cannot write. The slots are open nevertheless, and [`finish_old_moves`] does the rest later.
+    /// When this node cannot write. The slots are open nevertheless, and [`finish_old_moves`] does the rest
+    /// later.
     pub fn end(&self, store: &Store, is_gone: &dyn Fn(SlotId) -> bool) -> Result<(), TransferError> {
         let mut scratch = Scratch::default();
         let ended = self.slots.iter().try_for_each(|&slot| {
@@ -407,9 +417,9 @@ impl OutgoingSlots {
     }
 }
 
-/// Ends moves that an earlier master did not finish, for all slots that are not moving now. `owner` is called while the
-/// slot is held. It has to know every decision after which a slot was opened to commands here. Returns the number of
-/// slots that were emptied.
+/// Ends moves that an earlier master did not finish, for all slots that are not moving now. `owner` is called
+/// while the slot is held. It has to know every decision after which a slot was opened to commands here.
+/// Returns the number of slots that were emptied.
 ///
 /// # Errors
 /// When this node cannot write. Some moves may be ended then; the next call continues.
@@ -441,7 +451,8 @@ pub fn finish_old_moves(store: &Store, owner: &dyn Fn(SlotId) -> SlotOwner) -> R
     Ok(emptied)
 }
 
-/// Changes a slot that is moving. Commits what was changed even when `work` fails, so that memory and log agree.
+/// Changes a slot that is moving. Commits what was changed even when `work` fails, so that memory and log
+/// agree.
 fn change(
     store: &Store,
     slot: SlotId,

@@ -239,8 +239,8 @@ impl ChangeObserver for Reported {
     fn replaced(&self) {}
 }
 
-/// Clients read a replica as soon as the registry gives the slot to its shard. The replica may lack the end of the move then, so they may have
-/// cached what comes before it.
+/// Clients read a replica as soon as the registry gives the slot to its shard. The replica may lack the end
+/// of the move then, so they may have cached what comes before it.
 #[test]
 fn a_replica_reports_changes_also_before_the_end_of_a_move_has_reached_it() {
     let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());

@@ -1,19 +1,20 @@
-//! Clients that must be told when a key changes: those that WATCH it, and those blocked until it has something for them
-//! (BLPOP …). This state belongs to a slot and is guarded by the slot's lock. A slot without such clients has none of
-//! it.
+//! Clients that must be told when a key changes: those that WATCH it, and those blocked until it has
+//! something for them (BLPOP …). This state belongs to a slot and is guarded by the slot's lock. A slot
+//! without such clients has none of it.
 
 use std::any::Any;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Set to true when a key that the client watches has changed. One flag serves all keys that a client watches.
+/// Set to true when a key that the client watches has changed. One flag serves all keys that a client
+/// watches.
 pub type WatchFlag = Arc<AtomicBool>;
 
 /// A client that is blocked until a key holds something for it. What it needs is known to the server alone.
 pub trait QueuedClient: Any + Send + Sync {
-    /// The key was changed by a record of another node's log, so that no command on this node served the client. The
-    /// client must check the key itself.
+    /// The key was changed by a record of another node's log, so that no command on this node served the
+    /// client. The client must check the key itself.
     fn recheck(&self);
 
     /// Whether the client must also be notified when the key is deleted.
@@ -108,8 +109,8 @@ impl Watchers {
         !self.changed_keys.is_empty()
     }
 
-    /// The keys with blocked clients that have changed, in the order of their changes. A key is returned once; it can
-    /// be returned again after [`Self::mark_served`].
+    /// The keys with blocked clients that have changed, in the order of their changes. A key is returned
+    /// once; it can be returned again after [`Self::mark_served`].
     pub fn take_changed_keys(&mut self) -> Vec<Box<[u8]>> {
         std::mem::take(&mut self.changed_keys)
     }
@@ -134,7 +135,8 @@ impl Watchers {
         self.touch_for_blocked(key);
     }
 
-    /// Reports the key for its blocked clients alone: its value is the same, but what a client may get of it is not.
+    /// Reports the key for its blocked clients alone: its value is the same, but what a client may get of it
+    /// is not.
     pub fn touch_for_blocked(&mut self, key: &[u8]) {
         if let Some(queue) = self.queues.get_mut(key)
             && !std::mem::replace(&mut queue.has_changed, true)

@@ -1,5 +1,5 @@
-//! A panic ends a node's process, unless it is a panic of sled. For each case this test starts itself again in a new process, and tells
-//! it the case in an environment variable.
+//! A panic ends a node's process, unless it is a panic of sled. For each case this test starts itself again
+//! in a new process, and tells it the case in an environment variable.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus};

@@ -1,6 +1,6 @@
-//! A store on a simulated disk, through power cuts, killed processes, and full and failing disks. No acknowledged write is lost; a
-//! checkpoint and the rest of the log give the same data as the whole log; every run of a seed is the same; and every broken rule is
-//! noticed.
+//! A store on a simulated disk, through power cuts, killed processes, and full and failing disks. No
+//! acknowledged write is lost; a checkpoint and the rest of the log give the same data as the whole log;
+//! every run of a seed is the same; and every broken rule is noticed.
 //! `cargo test -p holdfast-storage --features simulation --test simulated_store`
 //!
 //! `SEED=55` runs only this seed; `SEEDS=20000` runs more seeds than usual.

@@ -1,6 +1,7 @@
-//! Golden samples: bytes that earlier versions of holdfast wrote. The tests of the formats compare them with what the code of today reads
-//! and writes. The file README.md beside this one says where the samples come from, and what to do when a format changes. This file uses
-//! nothing else of its package, because tests of several packages include it by its path.
+//! Golden samples: bytes that earlier versions of holdfast wrote. The tests of the formats compare them with
+//! what the code of today reads and writes. The file README.md beside this one says where the samples come
+//! from, and what to do when a format changes. This file uses nothing else of its package, because tests of
+//! several packages include it by its path.
 
 #![allow(dead_code, reason = "not every package needs all of it")]
 
@@ -8,7 +9,8 @@ use std::collections::BTreeMap;
 use std::fmt::{Debug, Write as _};
 use std::path::PathBuf;
 
-/// With this variable in the environment, [`check`] adds samples that are missing. Its value names the version that writes them.
+/// With this variable in the environment, [`check`] adds samples that are missing. Its value names the
+/// version that writes them.
 const ADD: &str = "HOLDFAST_ADD_SAMPLES";
 
 /// The bytes that a line holds; more of them continue in the next line.
@@ -19,8 +21,8 @@ const EQUAL_BYTES: usize = 16;
 /// A sample's name and its bytes.
 pub type Sample = (String, Vec<u8>);
 
-/// What today's code writes for each of these values. A sample has the name of its value's variant. If there are several of a variant, the
-/// further ones have a number.
+/// What today's code writes for each of these values. A sample has the name of its value's variant. If there
+/// are several of a variant, the further ones have a number.
 pub fn of_each<T: Debug>(values: &[T], mut encode: impl FnMut(&T) -> Vec<u8>) -> Vec<Sample> {
     let mut counts = BTreeMap::new();
     let sample = |value: &T| {
@@ -43,10 +45,12 @@ pub fn read(file: &str) -> BTreeMap<String, Vec<u8>> {
     parse(&text).unwrap_or_else(|line| panic!("{}: this is no line of a sample: {line}", path.display()))
 }
 
-/// Checks that today's code writes all samples in this text file as they are there. `today` is what it writes.
+/// Checks that today's code writes all samples in this text file as they are there. `today` is what it
+/// writes.
 ///
 /// # Panics
-/// When it writes other bytes, or when a sample is missing, or is not among those of `today`. The message says what to do.
+/// When it writes other bytes, or when a sample is missing, or is not among those of `today`. The message
+/// says what to do.
 pub fn check(file: &str, today: &[Sample]) {
     let (path, place) = (path_of(file), format!("tests/formats/{file}.txt"));
     let mut known = if path.exists() { read(file) } else { BTreeMap::new() };

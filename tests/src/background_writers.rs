@@ -1,6 +1,7 @@
-//! Writers that continue while nodes fail, and remember what was acknowledged to them. Each key is a set that belongs to one
-//! writer. The writer adds ascending numbers, and repeats a number until it is acknowledged. At the end, each set must contain
-//! all its acknowledged numbers. So no later write hides the loss of an earlier one.
+//! Writers that continue while nodes fail, and remember what was acknowledged to them. Each key is a set that
+//! belongs to one writer. The writer adds ascending numbers, and repeats a number until it is acknowledged.
+//! At the end, each set must contain all its acknowledged numbers. So no later write hides the loss of an
+//! earlier one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

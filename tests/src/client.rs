@@ -148,8 +148,8 @@ impl Client {
         Ok(Self { stream: BufReader::new(stream) })
     }
 
-    /// Whether the node has closed the connection. Sends nothing, because a client that only waits for events must
-    /// notice it, too.
+    /// Whether the node has closed the connection. Sends nothing, because a client that only waits for events
+    /// must notice it, too.
     pub fn is_closed(&self) -> bool {
         let stream = self.stream.get_ref();
         let look = || {
@@ -214,7 +214,8 @@ impl Client {
 /// Reads one reply of RESP2 or RESP3.
 ///
 /// # Errors
-/// `UnexpectedEof` when the input ends before the reply does. `InvalidData` when the bytes are not RESP. Any error of the input.
+/// `UnexpectedEof` when the input ends before the reply does. `InvalidData` when the bytes are not RESP. Any
+/// error of the input.
 pub fn read_reply(input: &mut impl BufRead) -> io::Result<Reply> {
     let line = read_line(input)?;
     let bad = || io::Error::new(io::ErrorKind::InvalidData, format!("not RESP: {line:?}"));

@@ -1,8 +1,8 @@
-//! Clusters of real processes. Usually six nodes are formed to three masters with a replica each, by `redis-cli --cluster
-//! create`.
+//! Clusters of real processes. Usually six nodes are formed to three masters with a replica each, by
+//! `redis-cli --cluster create`.
 //!
-//! With `HOLDFAST_TEST_PEER=redis-server` in the environment, the nodes are redis-server processes. A test that fails on
-//! them is probably wrong itself.
+//! With `HOLDFAST_TEST_PEER=redis-server` in the environment, the nodes are redis-server processes. A test
+//! that fails on them is probably wrong itself.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -20,8 +20,8 @@ pub const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a cluster may take to become whole, or to reach another state that a test waits for.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Where the clusters of a suite run: the binary under test, and a directory for the suite. The directory is emptied
-/// before use and stays afterwards, for inspection.
+/// Where the clusters of a suite run: the binary under test, and a directory for the suite. The directory is
+/// emptied before use and stays afterwards, for inspection.
 #[derive(Clone, Copy)]
 pub struct Suite {
     /// The binary under test: `env!("CARGO_BIN_EXE_holdfast-under-test")`.
@@ -104,8 +104,8 @@ impl ClusterUnderTest {
         cluster
     }
 
-    /// Forms a cluster of six nodes in three zones: each zone has one master and the replica of another zone's master.
-    /// Returns `(master, replica)`, in the order of the masters' zones.
+    /// Forms a cluster of six nodes in three zones: each zone has one master and the replica of another
+    /// zone's master. Returns `(master, replica)`, in the order of the masters' zones.
     pub fn on_three_machines(suite: Suite, name: &str, options: &[&str]) -> (Self, Vec<(usize, usize)>) {
         const ZONES: [&str; 3] = ["a", "b", "c"];
         let mut cluster = Self::lone_nodes(suite, name, 0, options);
@@ -214,7 +214,8 @@ impl ClusterUnderTest {
         (0..self.nodes.len()).filter(|&index| self.nodes[index].is_running()).collect()
     }
 
-    /// Waits until every running node sees all nodes, none failed, all slots served, and every replica follows.
+    /// Waits until every running node sees all nodes, none failed, all slots served, and every replica
+    /// follows.
     pub fn wait_until_whole(&self) {
         let count = self.nodes.len();
         self.wait_until("the cluster to be whole", PATIENCE, || {
@@ -344,14 +345,16 @@ impl ClusterUnderTest {
             .collect()
     }
 
-    /// The node that leads the metadata group, as the node `witness` knows it; `None` for Redis, which has no such group.
+    /// The node that leads the metadata group, as the node `witness` knows it; `None` for Redis, which has no
+    /// such group.
     pub fn metadata_leader(&self, witness: usize) -> Option<usize> {
         let leader =
             cluster_view::cluster_info(self.nodes[witness].address(), "cluster_metadata_leader").ok()??;
         (0..self.nodes.len()).find(|&index| self.id(index) == leader)
     }
 
-    /// Waits until every running node sees the node as master of its shard's slots, and the cluster as serving.
+    /// Waits until every running node sees the node as master of its shard's slots, and the cluster as
+    /// serving.
     pub fn wait_until_promoted(&self, promoted: usize) {
         let port = self.nodes[promoted].port;
         self.wait_until(&format!("all to see {port} as master"), PATIENCE, || {
@@ -383,8 +386,8 @@ impl ClusterUnderTest {
         }
     }
 
-    /// Waits until a replica has applied what its master had written when this was called, and is in sync, so that it
-    /// may take over.
+    /// Waits until a replica has applied what its master had written when this was called, and is in sync, so
+    /// that it may take over.
     pub fn wait_caught_up(&self, master: usize, replica: usize) {
         let offset = |index: usize, name: &str| info_number(self.nodes[index].address(), name);
         let goal = offset(master, "master_repl_offset").expect("the master answers");

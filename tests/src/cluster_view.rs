@@ -73,8 +73,9 @@ pub fn has_slot(node: &NodeLine, slot: u16) -> bool {
     })
 }
 
-/// Says how many voters the metadata group still lacks; `None` when it has enough. A cluster that was just formed depends on the
-/// node that founded it until other nodes have become voters. Redis has no metadata group.
+/// Says how many voters the metadata group still lacks; `None` when it has enough. A cluster that was just
+/// formed depends on the node that founded it until other nodes have become voters. Redis has no metadata
+/// group.
 fn missing_voters(at: Address, node_count: usize) -> io::Result<Option<String>> {
     let info = ask(at, &["CLUSTER", "INFO"])?.text();
     let Some(voters) = field(&info, "cluster_metadata_voters") else { return Ok(None) };
@@ -84,8 +85,8 @@ fn missing_voters(at: Address, node_count: usize) -> io::Result<Option<String>> 
     Ok((count < wanted).then(|| format!("{count} of {wanted} voters vote")))
 }
 
-/// What a node still finds wrong with its cluster; `None` when the cluster is whole: it knows all nodes, none has failed,
-/// every slot is served, every master has a replica, and the link to its own master is up.
+/// What a node still finds wrong with its cluster; `None` when the cluster is whole: it knows all nodes, none
+/// has failed, every slot is served, every master has a replica, and the link to its own master is up.
 pub fn complaint(at: impl Into<Address>, node_count: usize) -> Option<String> {
     let at = at.into();
     let look = || -> io::Result<Option<String>> {

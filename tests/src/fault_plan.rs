@@ -1,5 +1,5 @@
-//! The faults of a run on a cluster of three machines, planned from a seed: what happens, when, and for how long. Which node is
-//! a shard's master is found out only when the fault begins.
+//! The faults of a run on a cluster of three machines, planned from a seed: what happens, when, and for how
+//! long. Which node is a shard's master is found out only when the fault begins.
 
 use std::time::{Duration, Instant};
 
@@ -117,8 +117,8 @@ pub fn carry_out(
     wait_until(length);
 }
 
-/// `(master, replica)` of each shard, according to the first running node that answers. The shards are in the order of their
-/// slots.
+/// `(master, replica)` of each shard, according to the first running node that answers. The shards are in the
+/// order of their slots.
 fn shards(cluster: &ClusterUnderTest) -> Vec<(usize, Option<usize>)> {
     for witness in cluster.running() {
         let Ok(nodes) = cluster_view::nodes(cluster.nodes[witness].address()) else { continue };

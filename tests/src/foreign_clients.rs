@@ -1,5 +1,5 @@
-//! Client libraries of other languages, installed once under `target/clients`. When a language or the network is missing, the
-//! test is skipped ([`crate::skip`]).
+//! Client libraries of other languages, installed once under `target/clients`. When a language or the network
+//! is missing, the test is skipped ([`crate::skip`]).
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -55,7 +55,8 @@ pub fn python_with(name: &str, target_tmp: &str, packages: &[&str]) -> Result<Pa
     Ok(python)
 }
 
-/// Installs something in `place`, unless that was done before. Other tests wait meanwhile, also those of other processes.
+/// Installs something in `place`, unless that was done before. Other tests wait meanwhile, also those of
+/// other processes.
 fn install_once(place: &Path, install: impl FnOnce() -> Result<Output, String>) -> Result<(), String> {
     let at_path = |error: std::io::Error| format!("{}: {error}", place.display());
     std::fs::create_dir_all(place).map_err(at_path)?;

@@ -1,5 +1,6 @@
-//! The harness of the whole-system tests. It runs real processes on free ports of 127.0.0.1, in directories of their own,
-//! and stops them by process id. It also judges what clients saw. Modules in layer order, lowest first.
+//! The harness of the whole-system tests. It runs real processes on free ports of 127.0.0.1, in directories
+//! of their own, and stops them by process id. It also judges what clients saw. Modules in layer order,
+//! lowest first.
 
 /// What a test does on a machine that lacks something it needs.
 pub mod skip;

@@ -10,8 +10,8 @@ use crate::cluster_view::{has_slot, nodes};
 use crate::ports::free_ports;
 use crate::process::Binary;
 
-/// The directory and the ports of six nodes. When this is dropped, the nodes that still run are stopped. If the test has failed, their
-/// logs are printed.
+/// The directory and the ports of six nodes. When this is dropped, the nodes that still run are stopped. If
+/// the test has failed, their logs are printed.
 pub struct LocalCluster {
     binary: Binary,
     /// The cluster's directory, for `--dir`.

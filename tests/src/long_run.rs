@@ -1,5 +1,6 @@
-//! Tests that take long. An ordinary run has them shorter, or ignores them (`#[ignore]`, with the reason); `.ci/long` runs them in full.
-//! This file uses nothing else of the crate, because tests of other packages include it by its path.
+//! Tests that take long. An ordinary run has them shorter, or ignores them (`#[ignore]`, with the reason);
+//! `.ci/long` runs them in full. This file uses nothing else of the crate, because tests of other packages
+//! include it by its path.
 
 /// Whether tests run in full: with `HOLDFAST_TEST_LONG=1` in the environment, as `.ci/long` sets it.
 pub fn is_long_run() -> bool {

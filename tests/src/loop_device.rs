@@ -1,6 +1,6 @@
-//! A disk that can lose its power: an ext4 file system in a file, mounted through a loop device. A copy of the file, taken
-//! while the file system is in use, is the disk as a power cut at that moment leaves it: it has what was synced, but not
-//! what was only in the page cache. Needs root and loop devices.
+//! A disk that can lose its power: an ext4 file system in a file, mounted through a loop device. A copy of
+//! the file, taken while the file system is in use, is the disk as a power cut at that moment leaves it: it
+//! has what was synced, but not what was only in the page cache. Needs root and loop devices.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -35,7 +35,8 @@ impl MountedImage {
         Self::mount(image)
     }
 
-    /// Mounts the file system in the file `image`; its journal is replayed, as at the start after a power cut.
+    /// Mounts the file system in the file `image`; its journal is replayed, as at the start after a power
+    /// cut.
     ///
     /// # Errors
     /// When it cannot be mounted.

@@ -1,5 +1,5 @@
-//! Numbered keys of all types, each with a value that follows from its number. They are written and checked with the cluster
-//! client of the `redis` crate, as an application would do it.
+//! Numbered keys of all types, each with a value that follows from its number. They are written and checked
+//! with the cluster client of the `redis` crate, as an application would do it.
 
 use std::ops::Range;
 
@@ -102,7 +102,8 @@ pub fn write(connection: &mut ClusterConnection, prefix: &str, numbers: Range<u6
     }
 }
 
-/// Reads the keys with these numbers. Returns how many are missing or wrong, and at most five of them as text.
+/// Reads the keys with these numbers. Returns how many are missing or wrong, and at most five of them as
+/// text.
 ///
 /// # Panics
 /// When the cluster refuses a read.

@@ -1,5 +1,5 @@
-//! A plain model of a few commands on all types: it tells what the keys of a crash test should hold. Also makes random
-//! commands for it.
+//! A plain model of a few commands on all types: it tells what the keys of a crash test should hold. Also
+//! makes random commands for it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

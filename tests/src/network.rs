@@ -1,8 +1,9 @@
-//! Three machines as network namespaces, joined by a bridge to which this machine is connected, too. Needs root. All names
-//! contain the id of this process. What a killed process has left behind is removed by the next one.
+//! Three machines as network namespaces, joined by a bridge to which this machine is connected, too. Needs
+//! root. All names contain the id of this process. What a killed process has left behind is removed by the
+//! next one.
 //!
-//! A cut is a neighbour entry with a wrong hardware address. Packets in that direction are lost without an error, while clients
-//! on this machine still reach both sides.
+//! A cut is a neighbour entry with a wrong hardware address. Packets in that direction are lost without an
+//! error, while clients on this machine still reach both sides.
 
 use std::net::Ipv4Addr;
 use std::process::Command;
@@ -92,7 +93,8 @@ impl Network {
         Ok(())
     }
 
-    /// The machine drops all packets that arrive at these ports. Connections that its processes opened go on working.
+    /// The machine drops all packets that arrive at these ports. Connections that its processes opened go on
+    /// working.
     ///
     /// # Errors
     /// When the kernel refuses, or nftables are not installed.
@@ -122,8 +124,8 @@ impl Network {
         run("ip", &format!("link set {} down", self.machines[machine].cable)).map(drop)
     }
 
-    /// Delays packets to the machine and loses some of them. Where the kernel cannot do that, limits their rate and loses
-    /// those beyond it.
+    /// Delays packets to the machine and loses some of them. Where the kernel cannot do that, limits their
+    /// rate and loses those beyond it.
     ///
     /// # Errors
     /// When the kernel refuses both.

@@ -1,5 +1,6 @@
-//! Runs the commands of docs/operations.md exactly as they are printed there. A test names the beginning of a command, and fails when the
-//! document has no such command. Only what differs between machines is replaced: directories, addresses, the journal.
+//! Runs the commands of docs/operations.md exactly as they are printed there. A test names the beginning of a
+//! command, and fails when the document has no such command. Only what differs between machines is replaced:
+//! directories, addresses, the journal.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -24,8 +25,8 @@ impl Operator {
         Self { tools }
     }
 
-    /// Runs the document's command that begins with `begins`, in a shell. Each pair in `replaced` replaces a text of it. Questions are
-    /// answered with `yes`.
+    /// Runs the document's command that begins with `begins`, in a shell. Each pair in `replaced` replaces a
+    /// text of it. Questions are answered with `yes`.
     ///
     /// # Panics
     /// When the document has no such command, or the command does not contain one of the texts.

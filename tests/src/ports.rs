@@ -1,7 +1,7 @@
-//! Finds free ports. A node needs a data port and the port 10000 above it. Tests run side by side in several processes, so
-//! each port is guarded by a lock file that is held as long as the test process lives. Both ports are below the range that
-//! Linux uses for outgoing connections (32768 and up). Otherwise such a connection could take a node's port while the node
-//! is being restarted.
+//! Finds free ports. A node needs a data port and the port 10000 above it. Tests run side by side in several
+//! processes, so each port is guarded by a lock file that is held as long as the test process lives. Both
+//! ports are below the range that Linux uses for outgoing connections (32768 and up). Otherwise such a
+//! connection could take a node's port while the node is being restarted.
 
 use std::fs::{File, OpenOptions};
 use std::net::TcpListener;
@@ -37,7 +37,8 @@ pub fn free_ports(count: u16) -> u16 {
     panic!("no {count} free ports between {FIRST} and {LAST}");
 }
 
-/// Reserves something that tests cannot share, such as a fixed address, until the result is dropped. Waits while another test has it.
+/// Reserves something that tests cannot share, such as a fixed address, until the result is dropped. Waits
+/// while another test has it.
 ///
 /// # Panics
 /// When the temporary directory cannot be written.

@@ -1,9 +1,10 @@
-//! The process whose power is cut. It recovers the directory that it is given, then writes until it is killed, and prints a
-//! line for everything that it knows to be durable. With a second argument, `starts`, it only opens the directory again and
-//! again.
+//! The process whose power is cut. It recovers the directory that it is given, then writes until it is
+//! killed, and prints a line for everything that it knows to be durable. With a second argument, `starts`, it
+//! only opens the directory again and again.
 //!
-//! `POWER_CUT_SKIP_SYNC=<call>:<text>` in the environment makes this program skip fdatasync, fsync or both (`sync`) for files
-//! whose path contains the text. With it, the test shows that it would notice a missing sync.
+//! `POWER_CUT_SKIP_SYNC=<call>:<text>` in the environment makes this program skip fdatasync, fsync or both
+//! (`sync`) for files whose path contains the text. With it, the test shows that it would notice a missing
+//! sync.
 
 #![expect(
     unsafe_code,

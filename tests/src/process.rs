@@ -1,5 +1,6 @@
-//! One node as a real process. It is started with options, can be killed, and can be started again on the same directory.
-//! It ends with the test process, however that ends, because its standard input is a pipe from there ([`DIE_WITH_STDIN`]).
+//! One node as a real process. It is started with options, can be killed, and can be started again on the
+//! same directory. It ends with the test process, however that ends, because its standard input is a pipe
+//! from there ([`DIE_WITH_STDIN`]).
 
 use std::fs::File;
 use std::io::Read;
@@ -75,7 +76,8 @@ impl Node {
         self.host = host;
     }
 
-    /// From the next start on, the node runs this program, such as another version of holdfast. Its first arguments follow its path.
+    /// From the next start on, the node runs this program, such as another version of holdfast. Its first
+    /// arguments follow its path.
     pub fn set_program<W: AsRef<str>>(&mut self, program: &[W]) {
         self.program = program.iter().map(|word| word.as_ref().to_owned()).collect();
     }

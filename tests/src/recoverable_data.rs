@@ -1,6 +1,6 @@
-//! A small data set on top of the storage crate, for tests that cut the power. The content of a slot follows from its
-//! sequence number alone. A writer fills the data set and reports what it knows to be durable. After the power cut, the
-//! same code recovers the data set and compares.
+//! A small data set on top of the storage crate, for tests that cut the power. The content of a slot follows
+//! from its sequence number alone. A writer fills the data set and reports what it knows to be durable. After
+//! the power cut, the same code recovers the data set and compares.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -155,8 +155,8 @@ impl Slot {
     }
 }
 
-/// Opens a directory again and again, and reports each incarnation to `on_ack`. Only the directory's header is
-/// synced.
+/// Opens a directory again and again, and reports each incarnation to `on_ack`. Only the directory's header
+/// is synced.
 ///
 /// # Errors
 /// The first failure.
@@ -297,8 +297,8 @@ impl RecoverableData {
         losses
     }
 
-    /// Node states that were set aside because sled could not read them. They hold nothing that must not be lost, but a
-    /// power cut should not damage them.
+    /// Node states that were set aside because sled could not read them. They hold nothing that must not be
+    /// lost, but a power cut should not damage them.
     pub fn unreadable_states(&self) -> impl Iterator<Item = String> {
         let names = std::fs::read_dir(self.dir.set_aside_dir()).into_iter().flatten().flatten();
         names
@@ -306,8 +306,8 @@ impl RecoverableData {
             .filter(|name| name.starts_with("state"))
     }
 
-    /// Writes on several threads and reports to `on_ack` what is durable, until the process is killed or something
-    /// fails.
+    /// Writes on several threads and reports to `on_ack` what is durable, until the process is killed or
+    /// something fails.
     ///
     /// # Errors
     /// The first failure.

@@ -1,5 +1,5 @@
-//! A small cluster client that follows MOVED and ASK and returns every other reply as it came, errors included. Client
-//! libraries hide such replies behind retries, but the tests want to see them.
+//! A small cluster client that follows MOVED and ASK and returns every other reply as it came, errors
+//! included. Client libraries hide such replies behind retries, but the tests want to see them.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

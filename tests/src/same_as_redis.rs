@@ -1,5 +1,5 @@
-//! Scenes with several clients, played on a node and on redis-server. Both have to give the same answers, word
-//! for word.
+//! Scenes with several clients, played on a node and on redis-server. Both have to give the same answers,
+//! word for word.
 
 use std::time::{Duration, Instant};
 
@@ -67,8 +67,8 @@ pub fn assert_same_as_redis(binary: Binary, scene: impl Fn(&mut RecordedServer<'
     let directory = tempfile::tempdir().expect("a temporary directory");
     let play_on = |node: Node| {
         let mut server = RecordedServer { node: &node, answers: Vec::new() };
-        // Right after its start, a node holds writes back for a moment. Clients with such writes would count as
-        // blocked.
+        // Right after its start, a node holds writes back for a moment. Clients with such writes would count
+        // as blocked.
         drop(server.client().call(&["DEL", "q"]));
         scene(&mut server);
         server.answers

@@ -1,5 +1,6 @@
-//! One cluster for all tests of a suite, because forming a cluster takes longer than most tests. It is lent to one test at a
-//! time, and is whole then. When a test fails while it has the cluster, the next test gets a new one.
+//! One cluster for all tests of a suite, because forming a cluster takes longer than most tests. It is lent
+//! to one test at a time, and is whole then. When a test fails while it has the cluster, the next test gets a
+//! new one.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::{Mutex, MutexGuard, PoisonError};

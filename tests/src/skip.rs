@@ -1,8 +1,8 @@
-//! Skips tests on a machine that lacks something they need. This file uses nothing else of the crate, because tests of other
-//! packages include it by its path.
+//! Skips tests on a machine that lacks something they need. This file uses nothing else of the crate, because
+//! tests of other packages include it by its path.
 
-/// Reports that the calling test is skipped, and why. With `CI=true` in the environment the test fails instead, because a
-/// skipped test looks like one that passed.
+/// Reports that the calling test is skipped, and why. With `CI=true` in the environment the test fails
+/// instead, because a skipped test looks like one that passed.
 ///
 /// # Panics
 /// With `CI=true`.

@@ -1,4 +1,5 @@
-//! Simulates a power cut on the files of a node that was killed: log data that was not on the disk yet is lost.
+//! Simulates a power cut on the files of a node that was killed: log data that was not on the disk yet is
+//! lost.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -7,8 +8,8 @@ use std::path::Path;
 use holdfast_ids::Lsn;
 use holdfast_storage::log::{RecordView, SEGMENT_HEADER_SIZE, VisitError, reader};
 
-/// Overwrites the end of the log with zeros, from a random position that is not below the durable mark in the log. Returns
-/// how many bytes are lost.
+/// Overwrites the end of the log with zeros, from a random position that is not below the durable mark in the
+/// log. Returns how many bytes are lost.
 pub fn zero_log_tail(node_directory: &Path, rng: &mut fastrand::Rng) -> u64 {
     let skip = &mut |_: &RecordView<'_>| Ok::<(), VisitError>(());
     let found =
@@ -33,7 +34,8 @@ pub fn zero_log_range(node_directory: &Path, from: Lsn, to: Lsn) {
     change_boot_id(node_directory);
 }
 
-/// Changes the boot id in the directory's header (storage/src/data_dir/header.rs) and in its logs, as if the machine had been restarted.
+/// Changes the boot id in the directory's header (storage/src/data_dir/header.rs) and in its logs, as if the
+/// machine had been restarted.
 fn change_boot_id(node_directory: &Path) {
     change_boot_id_of_logs(node_directory).expect("the logs can be written");
     const BOOT_ID: usize = 64;
@@ -47,7 +49,8 @@ fn change_boot_id(node_directory: &Path) {
     std::fs::write(&path, header).expect("it can be written");
 }
 
-/// Changes the boot id in the durable marks of the node's logs (storage/src/log/format/header.rs), as if the machine had been restarted.
+/// Changes the boot id in the durable marks of the node's logs (storage/src/log/format/header.rs), as if the
+/// machine had been restarted.
 ///
 /// # Errors
 /// When a segment cannot be read or written.

@@ -1,5 +1,5 @@
-//! The benchmark command measures both servers in turn and prints the table. The figures are of no interest here, because the
-//! runs are far too short.
+//! The benchmark command measures both servers in turn and prints the table. The figures are of no interest
+//! here, because the runs are far too short.
 
 use std::process::Command;
 
@@ -50,8 +50,8 @@ fn the_cost_of_replicated_writes_is_measured_beside_redis_with_wait() {
     assert_rows(&text, &["redis-server, WAIT 1 after each SET"]);
 }
 
-/// Every section, in three parts that run side by side. Most of the time they wait for redis-server, which takes two
-/// seconds until it serves as a cluster node.
+/// Every section, in three parts that run side by side. Most of the time they wait for redis-server, which
+/// takes two seconds until it serves as a cluster node.
 const PARTS: [&[&str]; 3] = [
     &["single", "pipelined", "workers", "always", "always-open", "always-reads"],
     &["in-sync", "memory", "large", "restart", "checkpoint", "replica"],

@@ -1,5 +1,5 @@
-//! Commands that block until there is an element. Each scene is played on a node and on redis-server, and both have to give the same
-//! answers, word for word.
+//! Commands that block until there is an element. Each scene is played on a node and on redis-server, and
+//! both have to give the same answers, word for word.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -254,9 +254,10 @@ fn requests_behind_a_blocked_one_wait_and_a_closed_client_takes_no_element() {
     });
 }
 
-/// A client that has disconnected, or was killed, gets nothing that comes after that, even if its worker has not noticed. The worker
-/// cannot notice here, because it sleeps from before the client leaves until after the element has come. The node gives its
-/// connections to its two workers in turn, so that the element comes by the other one.
+/// A client that has disconnected, or was killed, gets nothing that comes after that, even if its worker has
+/// not noticed. The worker cannot notice here, because it sleeps from before the client leaves until after
+/// the element has come. The node gives its connections to its two workers in turn, so that the element comes
+/// by the other one.
 #[test]
 fn an_element_that_comes_after_a_blocked_client_has_left_is_for_the_next_one() {
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -317,8 +318,9 @@ fn a_push_and_the_blocked_move_it_serves_survive_a_crash_together() {
     assert_eq!(list(&mut client, "out"), Reply::Array(vec![Reply::Bulk(b"a".to_vec())]));
 }
 
-/// Workers wait at a queue while its master hands over, and later is killed. Every acknowledged job is done once. Only a job that had just
-/// been taken when the master was killed may be lost together with its answer: at most one for each worker.
+/// Workers wait at a queue while its master hands over, and later is killed. Every acknowledged job is done
+/// once. Only a job that had just been taken when the master was killed may be lost together with its answer:
+/// at most one for each worker.
 #[test]
 fn jobs_are_done_once_through_a_handover_and_a_killed_master() {
     const WORKERS: usize = 3;

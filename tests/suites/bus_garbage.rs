@@ -1,6 +1,6 @@
-//! Strangers at the bus port: garbage, half frames, oversized lengths, bytes that drip in, peers with the wrong secret. The connection is
-//! closed, memory stays bounded, and neither other nodes nor clients notice anything. Also: on which addresses the bus listens without a
-//! secret.
+//! Strangers at the bus port: garbage, half frames, oversized lengths, bytes that drip in, peers with the
+//! wrong secret. The connection is closed, memory stays bounded, and neither other nodes nor clients notice
+//! anything. Also: on which addresses the bus listens without a secret.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

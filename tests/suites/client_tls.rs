@@ -1,5 +1,5 @@
-//! Clients under TLS, with `redis-cli --tls`. What they send and receive arrives complete, and clients without a valid
-//! certificate are refused.
+//! Clients under TLS, with `redis-cli --tls`. What they send and receive arrives complete, and clients
+//! without a valid certificate are refused.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

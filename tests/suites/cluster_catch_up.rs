@@ -1,5 +1,5 @@
-//! Replicas that fell behind. One that was away for a while continues from its own position. One that was away for longer
-//! than the log is retained takes a full copy. Both end with their master's digest.
+//! Replicas that fell behind. One that was away for a while continues from its own position. One that was
+//! away for longer than the log is retained takes a full copy. Both end with their master's digest.
 
 use holdfast_tests::background_writers::BackgroundWriters;
 use holdfast_tests::client::Reply;

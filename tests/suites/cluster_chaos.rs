@@ -1,9 +1,10 @@
-//! Random faults while clients write: nodes are killed, paused, handed over, or lose their power. After each fault the cluster must become
-//! whole by itself, masters and replicas must have equal digests, and everything that was acknowledged in any round so far must be there.
-//! Acknowledged writes may be missing only when both copies of a shard lose their power: those of the last moments, which were on no disk
-//! yet.
+//! Random faults while clients write: nodes are killed, paused, handed over, or lose their power. After each
+//! fault the cluster must become whole by itself, masters and replicas must have equal digests, and
+//! everything that was acknowledged in any round so far must be there. Acknowledged writes may be missing
+//! only when both copies of a shard lose their power: those of the last moments, which were on no disk yet.
 //!
-//! `HOLDFAST_TEST_ROUNDS` sets the number of rounds, `HOLDFAST_TEST_SEED` the seed. Without either, the seed is always the same.
+//! `HOLDFAST_TEST_ROUNDS` sets the number of rounds, `HOLDFAST_TEST_SEED` the seed. Without either, the seed
+//! is always the same.
 
 use std::time::{Duration, Instant};
 
@@ -27,12 +28,12 @@ fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-/// The seed of the run that guards the main branch. Its rounds are: a killed shard, a master without power, a paused master, and all
-/// nodes without power.
+/// The seed of the run that guards the main branch. Its rounds are: a killed shard, a master without power, a
+/// paused master, and all nodes without power.
 const USUAL_SEED: u64 = 1;
 const USUAL_ROUNDS: u64 = 4;
-/// With `appendfsync everysec`, a write is on the disk at most this long after its acknowledgement: a second until the sync begins, and the
-/// rest for the sync on a busy machine.
+/// With `appendfsync everysec`, a write is on the disk at most this long after its acknowledgement: a second
+/// until the sync begins, and the rest for the sync on a busy machine.
 const ON_DISK_AFTER: Duration = Duration::from_secs(3);
 
 /// The fault of one round.
@@ -80,7 +81,8 @@ impl BothWithoutPower {
     }
 }
 
-/// Carries out a fault, and starts the nodes that have ended because of it. Returns where acknowledged writes may be lost.
+/// Carries out a fault, and starts the nodes that have ended because of it. Returns where acknowledged writes
+/// may be lost.
 fn carry_out(
     cluster: &mut ClusterUnderTest,
     fault: Fault,
@@ -178,8 +180,8 @@ fn the_cluster_recovers_from_random_faults_without_losing_acknowledged_writes() 
         let mut lost_count = 0;
         for (of, written) in expected.iter_mut().enumerate() {
             let lost = written.lost_numbers(Router::new(&cluster.ports()));
-            // An acknowledged write is on two machines. It can be lost only when both lose their power together, and only if it was
-            // not on their disks yet.
+            // An acknowledged write is on two machines. It can be lost only when both lose their power
+            // together, and only if it was not on their disks yet.
             let may_be_lost = |lost: &&Lost| without_power.as_ref().is_some_and(|cut| cut.may_explain(lost));
             let wrongly: Vec<&Lost> = lost.iter().filter(|lost| !may_be_lost(lost)).take(20).collect();
             let cut_at = without_power.as_ref().map(|cut| cut.at);

@@ -1,5 +1,5 @@
-//! Masters die and replicas take over, in a cluster of six real processes. All tests share one cluster, which is lent to one
-//! test at a time. `HOLDFAST_TEST_KEYS=100000` writes more keys than the usual 20,000.
+//! Masters die and replicas take over, in a cluster of six real processes. All tests share one cluster, which
+//! is lent to one test at a time. `HOLDFAST_TEST_KEYS=100000` writes more keys than the usual 20,000.
 
 use std::time::{Duration, Instant};
 
@@ -163,8 +163,8 @@ fn a_handover_under_load_loses_no_acknowledged_write_and_shows_only_redirections
         written.errors,
         written.failures
     );
-    // A write may be redirected by a node of another shard, and by the old master. The new master lets clients
-    // wait until it can serve them, instead of sending them back.
+    // A write may be redirected by a node of another shard, and by the old master. The new master lets
+    // clients wait until it can serve them, instead of sending them back.
     assert!(written.longest_chain <= 3, "a write was redirected too often: {} times", written.longest_chain);
     let lost = written.lost(&cluster.ports());
     assert!(lost.is_empty(), "lost of {} acknowledged writes: {lost:#?}", written.count);

@@ -1,6 +1,6 @@
-//! What an operator sees of the in-sync set, in a cluster of six real processes: its members, why a replica was dropped, and what a
-//! write waits for. All of this is in INFO, CLUSTER NODES, CLUSTER SHARDS, the log and `holdfast status`. Also: what happens to a
-//! client that waits at a master that is replaced.
+//! What an operator sees of the in-sync set, in a cluster of six real processes: its members, why a replica
+//! was dropped, and what a write waits for. All of this is in INFO, CLUSTER NODES, CLUSTER SHARDS, the log
+//! and `holdfast status`. Also: what happens to a client that waits at a master that is replaced.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -285,8 +285,8 @@ fn an_unacknowledged_write_at_a_replaced_master_gets_an_error_and_is_kept_in_a_r
     });
     println!("the replica took over {:?} after its master was paused", stopped.elapsed());
     cluster.resume(master);
-    // The writes that the replica had got by then are acknowledged, and the replica has them. After that, the client
-    // must learn that its connection is over.
+    // The writes that the replica had got by then are acknowledged, and the replica has them. After that, the
+    // client must learn that its connection is over.
     let mut acknowledged = 0;
     while client.read().is_ok_and(|reply| reply.is_ok()) {
         acknowledged += 1;

@@ -1,13 +1,17 @@
-//! Linearizability under faults. Six nodes run on three machines (network namespaces; root only). Clients read, write, increment and
-//! compare-and-set, while anything may happen: kill -9, SIGSTOP, cuts between machines in one direction or both, masters that are cut
-//! off from the others but not from clients, disconnected and slow machines, handovers. What the clients saw must be what one register
-//! per key would have shown them, and no acknowledged write may be missing.
+//! Linearizability under faults. Six nodes run on three machines (network namespaces; root only). Clients
+//! read, write, increment and compare-and-set, while anything may happen: kill -9, SIGSTOP, cuts between
+//! machines in one direction or both, masters that are cut off from the others but not from clients,
+//! disconnected and slow machines, handovers. What the clients saw must be what one register per key would
+//! have shown them, and no acknowledged write may be missing.
 //!
-//! * `HOLDFAST_TEST_SECONDS` (20; in `.ci/long` 60): the length of a run. `HOLDFAST_TEST_RUNS` (1): the number of runs.
-//!   `HOLDFAST_TEST_SEED`: the seed from which the faults are planned. It is printed, and plans the same faults again. Without any of the
-//!   three, the seed is always the same; a longer run takes a random one.
-//! * `HOLDFAST_TEST_FAULTS=partitions`: the only faults are masters that are cut off for longer than a failover takes.
-//! * `HOLDFAST_TEST_PEER=redis-server`: the nodes are Redis's own. Violations are reported, and the test does not fail.
+//! * `HOLDFAST_TEST_SECONDS` (20; in `.ci/long` 60): the length of a run. `HOLDFAST_TEST_RUNS` (1): the
+//!   number of runs. `HOLDFAST_TEST_SEED`: the seed from which the faults are planned. It is printed, and
+//!   plans the same faults again. Without any of the three, the seed is always the same; a longer run takes a
+//!   random one.
+//! * `HOLDFAST_TEST_FAULTS=partitions`: the only faults are masters that are cut off for longer than a
+//!   failover takes.
+//! * `HOLDFAST_TEST_PEER=redis-server`: the nodes are Redis's own. Violations are reported, and the test does
+//!   not fail.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -12,7 +12,8 @@ const SUITE: Suite = Suite {
     name: "cluster_of_thirty",
 };
 const NODES: usize = 30;
-/// Two processor cores are enough: nodes have one thread for clients each, small files, and much time to answer.
+/// Two processor cores are enough: nodes have one thread for clients each, small files, and much time to
+/// answer.
 const OPTIONS: &[&str] = &[
     "--io-threads",
     "1",

@@ -27,8 +27,8 @@ fn a_killed_master_that_returns_leads_again_and_no_acknowledged_write_is_lost() 
     cluster.kill9(master);
     cluster.wait_until_promoted(replica);
     writers.wait_for_more(500);
-    // Switch it off before the master is back, so that there is time to look. Do it again afterwards, because the restarted
-    // node begins with its configured value.
+    // Switch it off before the master is back, so that there is time to look. Do it again afterwards, because
+    // the restarted node begins with its configured value.
     set_rebalance(&cluster, "no");
     cluster.restart(master);
     set_rebalance(&cluster, "no");

@@ -1,5 +1,5 @@
-//! A replica holds what its master did: the effects of random and floating-point commands, expiry, whole transactions, large
-//! values, FLUSHALL. Also: what WAIT counts.
+//! A replica holds what its master did: the effects of random and floating-point commands, expiry, whole
+//! transactions, large values, FLUSHALL. Also: what WAIT counts.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

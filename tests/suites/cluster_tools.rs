@@ -1,5 +1,5 @@
-//! `redis-cli --cluster` creates, checks, grows and shrinks a cluster as it does with Redis. The CLUSTER commands that it uses
-//! work by hand, too.
+//! `redis-cli --cluster` creates, checks, grows and shrinks a cluster as it does with Redis. The CLUSTER
+//! commands that it uses work by hand, too.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A node is killed at random moments while clients write. Every acknowledged write must be there, and the data must be
-//! those of a model, with at most the one command more that was in flight.
+//! A node is killed at random moments while clients write. Every acknowledged write must be there, and the
+//! data must be those of a model, with at most the one command more that was in flight.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -135,8 +135,8 @@ fn every_acknowledged_write_survives_50_kills_with_appendfsync_always() {
 
 #[test]
 fn every_acknowledged_write_survives_kills_with_appendfsync_everysec_and_checkpoints() {
-    // Small segments and a small checkpoint size: the kills also hit the sealing and the removal of segments, and the
-    // writing of images.
+    // Small segments and a small checkpoint size: the kills also hit the sealing and the removal of segments,
+    // and the writing of images.
     kill_rounds(
         &["--appendfsync", "everysec", "--wal-segment-size", "1mb", "--checkpoint-log-size", "2mb"],
         15,

@@ -1,5 +1,5 @@
-//! Bits flip in files of one member of a shard, while it runs or while it is stopped. The node repairs the files with another
-//! member's bytes before it serves anything from them. Six real processes.
+//! Bits flip in files of one member of a shard, while it runs or while it is stopped. The node repairs the
+//! files with another member's bytes before it serves anything from them. Six real processes.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,5 @@
-//! What people do with data directories: a copy is started beside its node, an older copy is put back, and nodes are removed too early.
+//! What people do with data directories: a copy is started beside its node, an older copy is put back, and
+//! nodes are removed too early.
 
 use std::path::Path;
 use std::process::Command;
@@ -61,7 +62,8 @@ fn a_copy_that_is_started_beside_its_node_takes_part_in_nothing_and_older_direct
     assert_eq!(get(&cluster, master), "new");
     cluster.kill9(6);
 
-    // The cluster cannot know that the first copy is older. Its node has started again since the second one was made.
+    // The cluster cannot know that the first copy is older. Its node has started again since the second one
+    // was made.
     for older in older {
         cluster.kill9_all();
         std::fs::remove_dir_all(&original).unwrap();
@@ -82,7 +84,8 @@ fn a_copy_that_is_started_beside_its_node_takes_part_in_nothing_and_older_direct
     assert_eq!(value_in(&original.join("set-aside/node"), &key), "old", "nothing is thrown away");
 }
 
-/// A snapshot of a running node has the same starts as the node itself. Only the others remember how far its log went.
+/// A snapshot of a running node has the same starts as the node itself. Only the others remember how far its
+/// log went.
 #[test]
 fn a_snapshot_of_a_lone_master_leads_only_when_an_operator_accepts_the_loss() {
     let mut cluster = ClusterUnderTest::formed(SUITE, "snapshot", &[]);

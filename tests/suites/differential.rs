@@ -1,7 +1,8 @@
-//! Random sequences of data commands, transactions and scripts, and kills of the node: a node must answer as redis-server does. An ordinary
-//! run always has the same sequences, and `.ci/long` has more of them. `HOLDFAST_TEST_SEED` runs the one with this seed.
-//! `HOLDFAST_TEST_SECONDS` runs sequences for this long, from a random seed on. `HOLDFAST_TEST_WITHOUT=lcs,exec junk` leaves out commands
-//! that begin with these texts: known differences, which would hide others.
+//! Random sequences of data commands, transactions and scripts, and kills of the node: a node must answer as
+//! redis-server does. An ordinary run always has the same sequences, and `.ci/long` has more of them.
+//! `HOLDFAST_TEST_SEED` runs the one with this seed. `HOLDFAST_TEST_SECONDS` runs sequences for this long,
+//! from a random seed on. `HOLDFAST_TEST_WITHOUT=lcs,exec junk` leaves out commands that begin with these
+//! texts: known differences, which would hide others.
 //!
 //! ```text
 //! HOLDFAST_TEST_SECONDS=3600 cargo test -p holdfast-tests --test differential -- --nocapture
@@ -27,14 +28,15 @@ const FIRST_SEED: u64 = 1;
 const SEQUENCES: u64 = 120;
 /// The same for `.ci/long`: two minutes on two cores.
 const LONG_SEQUENCES: u64 = 1800;
-/// Pairs of servers that play at the same time, each its own sequences. A pair often waits, for example until keys have expired.
+/// Pairs of servers that play at the same time, each its own sequences. A pair often waits, for example until
+/// keys have expired.
 const PAIRS: u64 = 2;
 /// The run ends when this many differences were found.
 const SHOWN: usize = 8;
 /// How long a sequence that shows a difference is shortened.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Commands that no sequence has. Their answers are random, or depend on replicas or on another server. Payloads of DUMP are exchanged in a
-/// test of their own.
+/// Commands that no sequence has. Their answers are random, or depend on replicas or on another server.
+/// Payloads of DUMP are exchanged in a test of their own.
 const LEFT_OUT: [&str; 5] = ["randomkey", "wait", "migrate", "dump", "restore"];
 /// Commands of every usual run beside the data commands.
 const TRANSACTIONS_AND_SCRIPTS: [&str; 6] = ["watch", "exec", "discard", "eval", "eval_ro", "fcall"];

@@ -1,5 +1,5 @@
-//! What a machine can do to a cluster of six real processes: its disk hangs without an error, it boots after a clean stop, or it is away
-//! for so long that its nodes are forgotten. The first two tests need root.
+//! What a machine can do to a cluster of six real processes: its disk hangs without an error, it boots after
+//! a clean stop, or it is away for so long that its nodes are forgotten. The first two tests need root.
 
 use std::path::Path;
 use std::process::Command;
@@ -19,7 +19,8 @@ const SUITE: Suite = Suite {
 };
 const OPTIONS: [&str; 2] = ["--wal-segment-size", "8mb"];
 
-/// A file system that is frozen until this is dropped. A process that writes to it waits, and cannot even be killed.
+/// A file system that is frozen until this is dropped. A process that writes to it waits, and cannot even be
+/// killed.
 struct Frozen<'a>(&'a Path);
 
 impl<'a> Frozen<'a> {

@@ -1,5 +1,5 @@
-//! The programs of `examples/` do their work although the master that has their keys is killed in the middle of it. The script that draws
-//! the picture in the README finds every acknowledged write.
+//! The programs of `examples/` do their work although the master that has their keys is killed in the middle
+//! of it. The script that draws the picture in the README finds every acknowledged write.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -20,7 +20,8 @@ fn example(name: &str) -> String {
     path.to_str().expect("the repository's path is text").to_owned()
 }
 
-/// Runs a program. When this count of its key has reached `enough`, the key's master is killed. Returns the lines that the program prints.
+/// Runs a program. When this count of its key has reached `enough`, the key's master is killed. Returns the
+/// lines that the program prints.
 fn lines_despite_killed_master(program: &mut Command, count: [&str; 2], enough: i64) -> Vec<String> {
     let mut cluster = CLUSTER.lend();
     // A replica that has only just come back would not take over.

@@ -1,10 +1,12 @@
-//! Measures how long a shard is without a master after `kill -9`: until the successor acknowledges its first write. Three masters and three
-//! replicas run on this machine, with the default node timeout. The machine may be busy, so this test only asserts that no failover waited
-//! for the node timeout. That a second and a half is enough is asserted in simulated time (`replication/cluster/src/scenes.rs`).
+//! Measures how long a shard is without a master after `kill -9`: until the successor acknowledges its first
+//! write. Three masters and three replicas run on this machine, with the default node timeout. The machine
+//! may be busy, so this test only asserts that no failover waited for the node timeout. That a second and a
+//! half is enough is asserted in simulated time (`replication/cluster/src/scenes.rs`).
 //!
-//! The table of docs/safety-redis-comparison.md is made by `HOLDFAST_TEST_ROUNDS=10 cargo test -p holdfast-tests --test failover_time --
-//! --nocapture`. With `HOLDFAST_TEST_PEER=redis-server` the nodes are Redis's own. `HOLDFAST_TEST_NODE_TIMEOUT=2000` sets another node
-//! timeout.
+//! The table of docs/safety-redis-comparison.md is made by
+//! `HOLDFAST_TEST_ROUNDS=10 cargo test -p holdfast-tests --test failover_time --
+//! --nocapture`. With `HOLDFAST_TEST_PEER=redis-server` the nodes are Redis's own.
+//! `HOLDFAST_TEST_NODE_TIMEOUT=2000` sets another node timeout.
 
 use std::time::{Duration, Instant};
 
@@ -30,8 +32,8 @@ fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-/// Chooses the masters to kill, and returns them with their replicas. If the leader of the metadata group is to be killed and
-/// is a replica, it is made the master of its shard first.
+/// Chooses the masters to kill, and returns them with their replicas. If the leader of the metadata group is
+/// to be killed and is a replica, it is made the master of its shard first.
 fn choose(cluster: &ClusterUnderTest, case: Case) -> Option<Vec<(usize, usize)>> {
     let shards = cluster.shards(0);
     let leader = cluster.metadata_leader(0);

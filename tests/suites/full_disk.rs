@@ -1,5 +1,6 @@
-//! A full disk. Writes are refused, reads are served, no acknowledged write is lost, and the node recovers by itself when
-//! there is space again. A master hands over. Needs root for a small tmpfs; skipped with a message elsewhere.
+//! A full disk. Writes are refused, reads are served, no acknowledged write is lost, and the node recovers by
+//! itself when there is space again. A master hands over. Needs root for a small tmpfs; skipped with a
+//! message elsewhere.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -103,7 +104,8 @@ fn a_node_with_a_full_disk_refuses_writes_serves_reads_and_recovers() {
     drop(node);
 }
 
-/// The disk has the size that docs/operations.md names: twice the data, and twice both log sizes. Its writers are much faster than its checkpoints.
+/// The disk has the size that docs/operations.md names: twice the data, and twice both log sizes. Its writers
+/// are much faster than its checkpoints.
 #[test]
 fn overwriting_never_fills_a_disk_of_the_recommended_size() {
     const KEYS: usize = 600;
@@ -136,7 +138,8 @@ fn overwriting_never_fills_a_disk_of_the_recommended_size() {
     );
 }
 
-/// What a start needs must still be there when the disk is full to the last byte, whatever the last run left behind.
+/// What a start needs must still be there when the disk is full to the last byte, whatever the last run left
+/// behind.
 #[test]
 fn a_node_that_was_killed_on_a_full_disk_starts_again_and_refuses_writes() {
     let directory = tempfile::tempdir().expect("a temporary directory");

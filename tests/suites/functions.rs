@@ -1,4 +1,5 @@
-//! Libraries of functions (FUNCTION, FCALL). Their answers are compared with redis-server. They survive a crash and a failover.
+//! Libraries of functions (FUNCTION, FCALL). Their answers are compared with redis-server. They survive a
+//! crash and a failover.
 
 use holdfast_tests::client::Reply;
 use holdfast_tests::cluster::{ClusterUnderTest, Suite};

@@ -14,7 +14,8 @@ const SUITE: Suite = Suite {
 /// Extra time for a machine under load.
 const SLACK: Duration = Duration::from_secs(20);
 
-/// The first node also leads the metadata group. It still reaches all others over the connections that it opened itself.
+/// The first node also leads the metadata group. It still reaches all others over the connections that it
+/// opened itself.
 #[test]
 fn a_machine_that_receives_nothing_on_the_bus_is_replaced_although_clients_reach_it() {
     let network = match Network::create() {

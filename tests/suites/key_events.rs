@@ -1,5 +1,5 @@
-//! Messages about keys, shard channels, and MONITOR. What clients receive is compared with redis-server, word for
-//! word.
+//! Messages about keys, shard channels, and MONITOR. What clients receive is compared with redis-server, word
+//! for word.
 
 use std::time::Duration;
 

@@ -23,8 +23,8 @@ fn assert_succeeds(words: &[&str]) -> String {
     text_of(&output)
 }
 
-/// Checks that the nodes have the secret of the cluster's directory. Only its owner can read it there, and the process list does
-/// not show it. Returns the secret.
+/// Checks that the nodes have the secret of the cluster's directory. Only its owner can read it there, and
+/// the process list does not show it. Returns the secret.
 fn assert_has_a_secret_of_its_own(dir: &Path, port: u16) -> String {
     let mut client = Client::connect(port).expect("a node answers");
     let secret = client.call(&["CONFIG", "GET", "cluster-secret"]).array()[1].text();

@@ -1,5 +1,5 @@
-//! Locks with fencing tokens: each token is higher than all before, whatever happens to the nodes, and a client
-//! that has lost its lock is refused.
+//! Locks with fencing tokens: each token is higher than all before, whatever happens to the nodes, and a
+//! client that has lost its lock is refused.
 
 use std::process::Command;
 

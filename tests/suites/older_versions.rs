@@ -1,9 +1,10 @@
-//! Older versions of holdfast: today's nodes go on with the directories that they left, and replace their nodes one by one while clients
-//! write.
+//! Older versions of holdfast: today's nodes go on with the directories that they left, and replace their
+//! nodes one by one while clients write.
 //!
-//! The directories are kept in `tests/formats/clusters`. The second part needs an older program, which `HOLDFAST_OLD_BINARY` names:
-//! `holdfast-server`, or `holdfast server`, with its path (`tests/formats/build-older COMMIT` builds one). All of it waits for the first
-//! release: directories and nodes of earlier builds are not supported.
+//! The directories are kept in `tests/formats/clusters`. The second part needs an older program, which
+//! `HOLDFAST_OLD_BINARY` names: `holdfast-server`, or `holdfast server`, with its path
+//! (`tests/formats/build-older COMMIT` builds one). All of it waits for the first release: directories and
+//! nodes of earlier builds are not supported.
 
 /// Data of all types, and how they are compared.
 #[path = "older_versions/contents.rs"]
@@ -25,8 +26,8 @@ const SUITE: Suite = Suite {
     target: env!("CARGO_TARGET_TMPDIR"),
     name: "older_versions",
 };
-/// Small files, and a log that has everything although its machine was switched off: the kept directories were copied from nodes that
-/// were killed.
+/// Small files, and a log that has everything although its machine was switched off: the kept directories
+/// were copied from nodes that were killed.
 const OPTIONS: &[&str] = &["--wal-segment-size", "1mb", "--appendfsync", "always"];
 /// The kept clusters know their nodes by these addresses.
 const HOST: Ipv4Addr = Ipv4Addr::new(127, 44, 0, 1);
@@ -71,7 +72,8 @@ fn nodes_at_kept_addresses(name: &str) -> ClusterUnderTest {
     cluster
 }
 
-/// Sends a command, given as text, to the node that serves its key. If a node does not answer, another one is asked.
+/// Sends a command, given as text, to the node that serves its key. If a node does not answer, another one is
+/// asked.
 fn ask_cluster(router: &mut Router, command: &str) -> Reply {
     let words: Vec<_> = command.split(' ').collect();
     let mut replies = (0..NODES).map(|_| router.call(&words));
@@ -159,7 +161,8 @@ fn older_program() -> Vec<String> {
     words.map(str::to_owned).collect()
 }
 
-/// Replaces the nodes of an older version one by one, while clients write. `leave` prepares a node to be stopped.
+/// Replaces the nodes of an older version one by one, while clients write. `leave` prepares a node to be
+/// stopped.
 fn upgrade_under_load(name: &str, leave: impl Fn(&ClusterUnderTest, usize)) {
     let older = older_program();
     let mut cluster = ClusterUnderTest::stopped_nodes(SUITE, name, NODES.into(), OPTIONS);
@@ -182,7 +185,8 @@ fn upgrade_under_load(name: &str, leave: impl Fn(&ClusterUnderTest, usize)) {
     writers.wait_for_more(200);
     let mut written = writers.stop();
     println!("{name}: {} writes, the longest pause was {:?}", written.count, written.longest_gap);
-    // A client that looks for a slot may ask a node that has just started and does not know the cluster's state yet.
+    // A client that looks for a slot may ask a node that has just started and does not know the cluster's
+    // state yet.
     written.errors.retain(|text, _| !text.contains("CLUSTERDOWN"));
     assert!(written.errors.is_empty(), "{:?}\n{}", written.errors, cluster.logs());
     assert_eq!(written.lost(&cluster.ports()), Vec::<String>::new());

@@ -1,5 +1,6 @@
-//! Small suites in one program, because linking a program takes longer than most of their tests. They are about what clients see of a
-//! node; a few of their tests start more nodes. `cargo test -p holdfast-tests --test one_node streams::` runs one of them.
+//! Small suites in one program, because linking a program takes longer than most of their tests. They are
+//! about what clients see of a node; a few of their tests start more nodes.
+//! `cargo test -p holdfast-tests --test one_node streams::` runs one of them.
 
 mod blocking;
 mod client_tls;

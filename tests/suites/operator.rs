@@ -1,5 +1,6 @@
-//! What an operator sees and does at three in the morning, with the commands of docs/operations.md: import the keys of a Redis, restore a
-//! backup, see whether a cluster is well, and find the lines of the journal that matter.
+//! What an operator sees and does at three in the morning, with the commands of docs/operations.md: import
+//! the keys of a Redis, restore a backup, see whether a cluster is well, and find the lines of the journal
+//! that matter.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -399,8 +400,8 @@ fn journal_lines_have_priorities_and_name_the_client_of_a_config_change() {
     assert!(text.lines().all(|line| line.starts_with('<')) && text.contains("<6>"), "{text}");
 }
 
-/// A night with docs/operations.md and nothing else: a client has emptied a node, a bit flips, a shard is left with one damaged copy, and
-/// in the end two of three machines are lost.
+/// A night with docs/operations.md and nothing else: a client has emptied a node, a bit flips, a shard is
+/// left with one damaged copy, and in the end two of three machines are lost.
 #[test]
 fn the_documented_commands_solve_a_series_of_incidents() {
     let operator = Operator::with(SUITE.binary);

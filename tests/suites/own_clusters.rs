@@ -1,5 +1,5 @@
-//! Small suites in one program, because linking a program takes seconds. Each of their tests starts a cluster of its own.
-//! `cargo test -p holdfast-tests --test own_clusters cluster_recover::` runs one of them.
+//! Small suites in one program, because linking a program takes seconds. Each of their tests starts a cluster
+//! of its own. `cargo test -p holdfast-tests --test own_clusters cluster_recover::` runs one of them.
 
 mod bus_garbage;
 mod cluster_addresses;

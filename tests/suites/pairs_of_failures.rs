@@ -1,5 +1,6 @@
-//! Every two things of the three-machine layout fail at once: processes, machines, and paths between machines. docs/safety.md says what
-//! happens; this walks its table on three network namespaces (root only), and prints how long writes were away.
+//! Every two things of the three-machine layout fail at once: processes, machines, and paths between
+//! machines. docs/safety.md says what happens; this walks its table on three network namespaces (root only),
+//! and prints how long writes were away.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -99,7 +100,8 @@ fn all_pairs() -> Vec<[Failure; 2]> {
     pairs
 }
 
-/// The rule of the table: a shard goes on if one of its members reaches a majority of the voters, and so does a voter.
+/// The rule of the table: a shard goes on if one of its members reaches a majority of the voters, and so does
+/// a voter.
 fn goes_on(pair: [Failure; 2], voters: &[usize], members: [usize; 2]) -> bool {
     let reaches = |one: usize, other: usize| {
         pair.iter()

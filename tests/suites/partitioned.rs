@@ -1,5 +1,6 @@
-//! Partitioned sorted sets on a real cluster, with ordinary clients: the replies are those of an ordinary sorted set, nothing acknowledged is
-//! lost when masters die, and a part that does not answer is never taken for an empty one.
+//! Partitioned sorted sets on a real cluster, with ordinary clients: the replies are those of an ordinary
+//! sorted set, nothing acknowledged is lost when masters die, and a part that does not answer is never taken
+//! for an empty one.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpStream};

@@ -1,8 +1,9 @@
-//! The power is cut while a process writes, again and again. Nothing that the process knew to be durable may be missing
-//! afterwards. When one of the syncs is left out, the same test must see the loss.
+//! The power is cut while a process writes, again and again. Nothing that the process knew to be durable may
+//! be missing afterwards. When one of the syncs is left out, the same test must see the loss.
 //!
-//! kill -9 does not test this, because the page cache outlives a process. Here the file system is in a file, and a copy of
-//! that file, taken while the writer runs, is the disk as a power cut leaves it (see `loop_device.rs`). Needs root.
+//! kill -9 does not test this, because the page cache outlives a process. Here the file system is in a file,
+//! and a copy of that file, taken while the writer runs, is the disk as a power cut leaves it (see
+//! `loop_device.rs`). Needs root.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -78,8 +79,9 @@ impl Drop for Writer {
     }
 }
 
-/// Lets a writer run on a disk and cuts the power, up to `cuts` times. Each writer continues with what the last cut
-/// has left. Returns what was lost at the first cut that lost anything; `None` when this machine cannot do it.
+/// Lets a writer run on a disk and cuts the power, up to `cuts` times. Each writer continues with what the
+/// last cut has left. Returns what was lost at the first cut that lost anything; `None` when this machine
+/// cannot do it.
 fn cut_power(cuts: usize, mode: &str, skip_sync: Option<&str>) -> Option<Vec<String>> {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let disk = |number: usize| directory.path().join(format!("disk-{number}"));

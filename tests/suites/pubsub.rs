@@ -1,5 +1,5 @@
-//! PUBLISH and SUBSCRIBE. What clients receive is compared with redis-server. In a cluster, the subscribers of every node get a message,
-//! but never one about a write that is not acknowledged.
+//! PUBLISH and SUBSCRIBE. What clients receive is compared with redis-server. In a cluster, the subscribers
+//! of every node get a message, but never one about a write that is not acknowledged.
 
 use std::io::Write;
 use std::time::{Duration, Instant};

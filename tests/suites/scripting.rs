@@ -1,5 +1,5 @@
-//! Lua scripts: what Redis does not promise. After a crash either all changes of a script are there or none, and no script stops the
-//! node.
+//! Lua scripts: what Redis does not promise. After a crash either all changes of a script are there or none,
+//! and no script stops the node.
 
 use std::time::{Duration, Instant};
 
@@ -35,8 +35,8 @@ fn a_script_releases_a_lock_only_for_its_holder_and_serves_blocked_clients() {
     assert_eq!(client.call(&["LLEN", "queue"]).integer(), 1);
 }
 
-/// Scripts take slots as they go, in any order, beside commands over several slots. No client waits for ever, and each script is
-/// executed as a whole.
+/// Scripts take slots as they go, in any order, beside commands over several slots. No client waits for ever,
+/// and each script is executed as a whole.
 #[test]
 fn scripts_with_undeclared_keys_do_not_deadlock() {
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -125,7 +125,8 @@ fn no_script_stops_the_node() {
         "local s = string.rep('0', 5e7) local t = {} for i = 1, 1e5 do t[i] = s end table.foreachi(t, string.byte)",
         "local t = {} for i = 1, 1e6 do t[i] = i end
          table.sort(t, string.gmatch(string.rep(string.rep('b', 40) .. 'xc', 1e6), 'b*b*c'))",
-        // Lua's sort needs as many steps as the square of the length for this order: whatever it takes as the middle is the second smallest.
+        // Lua's sort needs as many steps as the square of the length for this order: whatever it takes as the
+        // middle is the second smallest.
         "local t, last = {}, 1e6 for i = 1, last do t[i] = i end
          for first = last - 5, 1, -2 do
              local middle = math.floor((first + last) / 2)
@@ -219,7 +220,8 @@ fn no_script_stops_the_node() {
     assert!(node.resident_kib() < 2 << 20, "{} KiB", node.resident_kib());
 }
 
-/// Lua's own hash leaves out most characters of long texts. Then each of these is compared with all others, for a minute.
+/// Lua's own hash leaves out most characters of long texts. Then each of these is compared with all others,
+/// for a minute.
 #[test]
 fn a_script_reads_many_long_texts_that_differ_in_a_few_characters() {
     let directory = tempfile::tempdir().expect("a temporary directory");

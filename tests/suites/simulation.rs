@@ -1,7 +1,8 @@
 //! Six whole nodes in a simulated world, one run for each seed. An ordinary run always has the same seeds.
-//! `HOLDFAST_TEST_ROUNDS` sets the number of seeds, and `HOLDFAST_TEST_SEED` the first one (alone: the only one).
-//! `HOLDFAST_TEST_MINUTES` runs seeds for this long, from a random one on. `HOLDFAST_TEST_PROCESSES` seeds (two) run at a time.
-//! For a seed that fails, the test prints the command that runs exactly this seed again.
+//! `HOLDFAST_TEST_ROUNDS` sets the number of seeds, and `HOLDFAST_TEST_SEED` the first one (alone: the only
+//! one). `HOLDFAST_TEST_MINUTES` runs seeds for this long, from a random one on. `HOLDFAST_TEST_PROCESSES`
+//! seeds (two) run at a time. For a seed that fails, the test prints the command that runs exactly this seed
+//! again.
 //!
 //! ```text
 //! cargo test -p holdfast-tests --features simulation --test simulation
@@ -39,8 +40,9 @@ fn directory() -> PathBuf {
     PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("simulation")
 }
 
-/// Replaces the source of random numbers from which std takes the keys of its hash maps, and tokio the order of the branches of
-/// a `select!`. A child process gets the same numbers in every run, other processes get those of the kernel.
+/// Replaces the source of random numbers from which std takes the keys of its hash maps, and tokio the order
+/// of the branches of a `select!`. A child process gets the same numbers in every run, other processes get
+/// those of the kernel.
 #[expect(unsafe_code, reason = "std and tokio take their random numbers from here alone")]
 mod chance {
     use std::ffi::{c_uint, c_void};

@@ -1,8 +1,9 @@
-//! Slots move between shards while clients use them, by every command and tool that moves them, while nodes die, and until a client cancels
-//! the move. What clients see must be what one register per key would have shown them.
+//! Slots move between shards while clients use them, by every command and tool that moves them, while nodes
+//! die, and until a client cancels the move. What clients see must be what one register per key would have
+//! shown them.
 //!
-//! `HOLDFAST_TEST_ROUNDS=25` lets `growth::` kill each node at each step of a move, as `.ci/long` does. `HOLDFAST_TEST_SEED` determines the
-//! order.
+//! `HOLDFAST_TEST_ROUNDS=25` lets `growth::` kill each node at each step of a move, as `.ci/long` does.
+//! `HOLDFAST_TEST_SEED` determines the order.
 
 /// Orders moves, and waits until they have reached a step.
 #[path = "slot_moves/moves.rs"]

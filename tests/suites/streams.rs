@@ -1,5 +1,5 @@
-//! Streams with blocked readers and consumer groups: on a node beside redis-server, after a crash, and on a cluster that loses its
-//! master.
+//! Streams with blocked readers and consumer groups: on a node beside redis-server, after a crash, and on a
+//! cluster that loses its master.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -192,8 +192,9 @@ fn xread_blocked_on_a_replica_gets_new_entries() {
     }
 }
 
-/// A master is killed while events are handled. Every event that was acknowledged to its producer is acknowledged by a consumer, or is
-/// still there for one. No event that a consumer has acknowledged comes again.
+/// A master is killed while events are handled. Every event that was acknowledged to its producer is
+/// acknowledged by a consumer, or is still there for one. No event that a consumer has acknowledged comes
+/// again.
 #[test]
 fn no_event_is_lost_or_handled_twice_when_the_master_is_killed() {
     const CONSUMERS: usize = 3;

@@ -1,9 +1,11 @@
-//! Three machines under systemd. Each boots a Debian of its own (see `tests/src/machines/`). holdfast is installed and operated
-//! there by the commands of configs/three-machines/README.md, while clients write. Whatever is done to the machines, no
-//! acknowledged write may be lost. And what an operator does by the book must not make any write fail.
+//! Three machines under systemd. Each boots a Debian of its own (see `tests/src/machines/`). holdfast is
+//! installed and operated there by the commands of configs/three-machines/README.md, while clients write.
+//! Whatever is done to the machines, no acknowledged write may be lost. And what an operator does by the book
+//! must not make any write fail.
 //!
-//! Root only. The first run makes a Debian file system (debootstrap, two minutes); later runs take less than two minutes.
-//! `HOLDFAST_TEST_BINARIES=target/dist` installs that program instead of the one built with the tests.
+//! Root only. The first run makes a Debian file system (debootstrap, two minutes); later runs take less than
+//! two minutes. `HOLDFAST_TEST_BINARIES=target/dist` installs that program instead of the one built with the
+//! tests.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -209,8 +211,8 @@ impl Scenario {
         });
     }
 
-    /// No node is left that knows the latest state. Each log is trusted as far as it was synced, and the members of each
-    /// in-sync set compare theirs.
+    /// No node is left that knows the latest state. Each log is trusted as far as it was synced, and the
+    /// members of each in-sync set compare theirs.
     fn cut_all_power(&mut self) {
         let what = "power cut of all three";
         self.testbed.spread_masters().unwrap_or_else(|error| panic!("before the {what}: {error:#}"));

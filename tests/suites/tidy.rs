@@ -1,12 +1,13 @@
-//! Rules of the code's layout: who may import whom, where the system may be called, that formats and documents are true, that files can be
-//! read. The suite reads the sources and needs no other crate. As a package of its own it runs within seconds, without a build of holdfast:
+//! Rules of the code's layout: who may import whom, where the system may be called, that formats and
+//! documents are true, that files can be read. The suite reads the sources and needs no other crate. As a
+//! package of its own it runs within seconds, without a build of holdfast:
 //!
 //! ```text
 //! cargo test -p holdfast-tidy
 //! ```
 //!
-//! `TIDY_PRINT=1` prints the tables of exceptions as they have to be (`tidy/exceptions.rs`); `TIDY_WRITE=1` writes the hashes of formats
-//! (`tidy/formats.rs`). Modules in layer order, lowest first.
+//! `TIDY_PRINT=1` prints the tables of exceptions as they have to be (`tidy/exceptions.rs`); `TIDY_WRITE=1`
+//! writes the hashes of formats (`tidy/formats.rs`). Modules in layer order, lowest first.
 
 #![cfg(test)]
 
@@ -120,6 +121,11 @@ fn every_lint_that_is_switched_off_has_a_reason() {
 #[test]
 fn every_unsafe_block_says_why_it_is_sound() {
     expect_none(&habits::unsafe_without_a_proof(&SOURCES));
+}
+
+#[test]
+fn comments_are_no_wider_than_the_code() {
+    expect_none(&habits::wide_comments(&SOURCES));
 }
 
 #[test]

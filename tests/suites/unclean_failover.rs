@@ -1,5 +1,5 @@
-//! `unclean-failover`: what happens to a shard when no member of its in-sync set is left, in a cluster of six real
-//! processes.
+//! `unclean-failover`: what happens to a shard when no member of its in-sync set is left, in a cluster of six
+//! real processes.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -16,8 +16,8 @@ const SUITE: Suite = Suite {
 /// How long something may take on a busy machine.
 const LONG: Duration = Duration::from_secs(90);
 
-/// A cluster with a shard whose master was alone in sync and is dead. The shard's replica lacks the last acknowledged write of
-/// the key.
+/// A cluster with a shard whose master was alone in sync and is dead. The shard's replica lacks the last
+/// acknowledged write of the key.
 struct Stale {
     cluster: ClusterUnderTest,
     master: usize,
@@ -61,7 +61,8 @@ fn stale(name: &str, allowed: &str, contrary: &str) -> Stale {
 #[test]
 fn without_unclean_failover_a_shard_stays_down_until_its_in_sync_member_returns() {
     let Stale { mut cluster, master, replica, key } = stale("no", "no", "yes");
-    // What other nodes, and the metadata leader among them, wait for is no reason to lose this shard's writes.
+    // What other nodes, and the metadata leader among them, wait for is no reason to lose this shard's
+    // writes.
     let set_others = |cluster: &ClusterUnderTest, write_ack: &str| {
         for index in cluster.running() {
             assert!(cluster.ask(index, &["CONFIG", "SET", "write-ack", write_ack]).is_ok());

@@ -1,6 +1,7 @@
-//! `holdfast import`: copies keys from any Redis or holdfast server into a running cluster, over their data ports. The
-//! source can be an old Redis, or a backup that runs as a lone node. Each key is copied as it is at the moment when it is
-//! read, so no client should write to the source meanwhile. The modules are listed in layer order, lowest first.
+//! `holdfast import`: copies keys from any Redis or holdfast server into a running cluster, over their data
+//! ports. The source can be an old Redis, or a backup that runs as a lone node. Each key is copied as it is
+//! at the moment when it is read, so no client should write to the source meanwhile. The modules are listed
+//! in layer order, lowest first.
 
 /// Connections to the source and to the target.
 mod connections;
@@ -45,12 +46,13 @@ pub struct ImportArguments {
     replace: bool,
 }
 
-/// Copies the keys of all databases, and prints how many were copied and how many were not. Of partitioned sorted sets in a backup it copies the
-/// members that this backup has.
+/// Copies the keys of all databases, and prints how many were copied and how many were not. Of partitioned
+/// sorted sets in a backup it copies the members that this backup has.
 ///
 /// # Errors
-/// When source and target are the same, when one of them does not answer or refuses a command, when the target lacks a database
-/// that the source uses, and when there are keys that cannot be copied. Keys that were copied before the error stay in the target.
+/// When source and target are the same, when one of them does not answer or refuses a command, when the
+/// target lacks a database that the source uses, and when there are keys that cannot be copied. Keys that
+/// were copied before the error stay in the target.
 pub fn import(arguments: &ImportArguments) -> Result<()> {
     let ImportArguments { from, to, .. } = arguments;
     let (sources, is_from_cluster) = masters(from, arguments.from_password.as_deref())?;
@@ -114,7 +116,8 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
     }
 }
 
-/// The addresses of all nodes that have keys: the lone node itself, or the masters of its cluster. Also returns whether it is a cluster.
+/// The addresses of all nodes that have keys: the lone node itself, or the masters of its cluster. Also
+/// returns whether it is a cluster.
 fn masters(address: &str, password: Option<&str>) -> Result<(Vec<(String, u16)>, bool)> {
     let (host, port) = parse_address(address)?;
     let mut node = NodeClient::connect(&host, port, password)?;

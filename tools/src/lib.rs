@@ -1,6 +1,7 @@
-//! The `holdfast` command: a local cluster (`up`, `down`), the state of a cluster (`status`), keys from elsewhere
-//! (`import`), the offline log tool (`wal`), slots and recovery of a cluster (`cluster`), damaged logs (`salvage`). It is a
-//! library, so that the tests run the same entry point. Modules in layer order, lowest first.
+//! The `holdfast` command: a local cluster (`up`, `down`), the state of a cluster (`status`), keys from
+//! elsewhere (`import`), the offline log tool (`wal`), slots and recovery of a cluster (`cluster`), damaged
+//! logs (`salvage`). It is a library, so that the tests run the same entry point. Modules in layer order,
+//! lowest first.
 
 /// Connections to nodes over their data ports.
 pub mod nodes;
@@ -47,7 +48,8 @@ enum Verb {
     Import(import::ImportArguments),
     /// Read the log of a stopped or running node, without changing it
     Wal(wal::WalArguments),
-    /// Move slots between the masters of a running cluster, or recover a cluster that has lost a majority for good
+    /// Move slots between the masters of a running cluster, or recover a cluster that has lost a majority for
+    /// good
     Cluster(cluster::ClusterArguments),
     /// Let a stopped node whose log is damaged start again; first shows what would be lost
     Salvage(salvage::SalvageArguments),

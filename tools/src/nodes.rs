@@ -50,8 +50,8 @@ impl NodeClient {
     pub fn connect_within(timeout: Duration, host: &str, port: u16, password: Option<&str>) -> Result<Self> {
         let address = address_text(host, port);
         let wanted = (host, port).into_connection_info().context("the address is not valid")?;
-        // The client library's first command is left out: with a node that hangs it would take the whole time limit, and the
-        // first question would take it again.
+        // The client library's first command is left out: with a node that hangs it would take the whole time
+        // limit, and the first question would take it again.
         let silent = RedisConnectionInfo::default().set_skip_set_lib_name();
         let client =
             redis::Client::open(wanted.set_redis_settings(silent)).context("the address is not valid")?;

@@ -23,7 +23,8 @@ pub struct WalkProgress {
 }
 
 impl WalkProgress {
-    /// Progress through all segments that were found. The end of an open log is not known yet, so its durable mark is used.
+    /// Progress through all segments that were found. The end of an open log is not known yet, so its durable
+    /// mark is used.
     pub fn through(found: &FoundLog) -> Self {
         let first_lsn = found.segments.first().map_or(Lsn::ZERO, |segment| segment.header.first_lsn);
         let last_lsn = found.segments.last().map_or(Lsn::ZERO, |segment| segment.header.first_lsn);

@@ -1,6 +1,6 @@
-//! `holdfast salvage`: lets a node start again whose log is damaged and cannot be repaired from another member of its shard.
-//! `holdfast_storage::repair::salvage` decides what can be kept. This file prints what would be lost, and checks whether another
-//! member has the data.
+//! `holdfast salvage`: lets a node start again whose log is damaged and cannot be repaired from another
+//! member of its shard. `holdfast_storage::repair::salvage` decides what can be kept. This file prints what
+//! would be lost, and checks whether another member has the data.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -34,15 +34,15 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct SalvageArguments {
     /// The directory of the stopped node
     dir: PathBuf,
-    /// Directory of another member of the shard, stopped or copied to this machine: the damaged parts of the log are
-    /// restored from there, and nothing is lost
+    /// Directory of another member of the shard, stopped or copied to this machine: the damaged parts of the
+    /// log are restored from there, and nothing is lost
     #[arg(long, value_name = "DIR", conflicts_with_all = ["accept_loss", "keep_later"])]
     with: Option<PathBuf>,
     /// Go on without what is listed as lost. Without this option nothing is changed
     #[arg(long)]
     accept_loss: bool,
-    /// Also apply a slot's records that come after a lost one: keys that the lost record changed may then have contents that
-    /// they never had
+    /// Also apply a slot's records that come after a lost one: keys that the lost record changed may then
+    /// have contents that they never had
     #[arg(long)]
     keep_later: bool,
 }

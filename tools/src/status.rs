@@ -1,5 +1,6 @@
-//! `holdfast status`: answers an operator's two questions. Are we safe now, and how far from trouble? All nodes are asked
-//! at once, so that a node that hangs costs no more than a second. Modules in layer order, lowest first.
+//! `holdfast status`: answers an operator's two questions. Are we safe now, and how far from trouble? All
+//! nodes are asked at once, so that a node that hangs costs no more than a second. Modules in layer order,
+//! lowest first.
 
 /// What is known of a node and of its shard, and what is wrong.
 mod report;
@@ -48,8 +49,8 @@ pub struct StatusArguments {
     watch: Option<u64>,
 }
 
-/// Prints whether anything needs attention, how far the cluster is from trouble, and a row for each node. The exit code is 1
-/// when something needs attention.
+/// Prints whether anything needs attention, how far the cluster is from trouble, and a row for each node. The
+/// exit code is 1 when something needs attention.
 ///
 /// # Errors
 /// When no node answers at the address.

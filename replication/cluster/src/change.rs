@@ -1,5 +1,5 @@
-//! The changes that can be proposed to the metadata group, their outcomes, and the reasons for a refusal. Data only; the rules are in
-//! `registry` and `shard_register`.
+//! The changes that can be proposed to the metadata group, their outcomes, and the reasons for a refusal.
+//! Data only; the rules are in `registry` and `shard_register`.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -53,7 +53,8 @@ pub struct NodeRecord {
     pub no_failover: bool,
 }
 
-/// What a proposer has seen of a shard's register. A compare-and-set applies only while all of it still holds.
+/// What a proposer has seen of a shard's register. A compare-and-set applies only while all of it still
+/// holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Expected {
     /// The shard's epoch.
@@ -69,20 +70,21 @@ pub struct Expected {
 /// One change of the registry, as the metadata group's log has it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// The first change of every cluster: `node` founds it as its only member, its only voter, and the master of its own shard (named in
-    /// the record).
+    /// The first change of every cluster: `node` founds it as its only member, its only voter, and the master
+    /// of its own shard (named in the record).
     Found {
         /// The new cluster's id.
         cluster: ClusterId,
         /// The founder.
         node: NodeRecord,
     },
-    /// An empty node joins (CLUSTER MEET) as the master of its own shard (named in its record). It keeps the slots that it had claimed
-    /// while alone, except those that another shard owns.
+    /// An empty node joins (CLUSTER MEET) as the master of its own shard (named in its record). It keeps the
+    /// slots that it had claimed while alone, except those that another shard owns.
     AddNode {
         /// The node.
         node: NodeRecord,
-        /// Its shard's epoch from `CLUSTER SET-CONFIG-EPOCH`; replaced by a new one when another shard has it.
+        /// Its shard's epoch from `CLUSTER SET-CONFIG-EPOCH`; replaced by a new one when another shard has
+        /// it.
         epoch: Epoch,
         /// Slots that were assigned to it while it was alone.
         claims: Vec<SlotRange>,
@@ -94,13 +96,15 @@ pub enum Change {
         /// The node that received the command. It may forget neither itself nor its master.
         by: NodeId,
     },
-    /// A node leaves the cluster, however late this is committed. A replica takes its place; without one its slots become unassigned.
+    /// A node leaves the cluster, however late this is committed. A replica takes its place; without one its
+    /// slots become unassigned.
     ResetNode {
         /// The node that leaves; it holds no keys.
         node: NodeId,
     },
-    /// CLUSTER RESET: as [`Self::ResetNode`], but only while the register of the node's shard is as it was when the node had closed its
-    /// slots. So the node can tell when this can have no effect any more, and does not acknowledge writes before that.
+    /// CLUSTER RESET: as [`Self::ResetNode`], but only while the register of the node's shard is as it was
+    /// when the node had closed its slots. So the node can tell when this can have no effect any more, and
+    /// does not acknowledge writes before that.
     LeaveCluster {
         /// The node that leaves; it holds no keys, or it is a replica.
         node: NodeId,
@@ -109,7 +113,8 @@ pub enum Change {
         /// The shard's register when the node had closed its slots.
         expected: Expected,
     },
-    /// A node reports its address, zone, flags and incarnation, after a start or a change of its configuration.
+    /// A node reports its address, zone, flags and incarnation, after a start or a change of its
+    /// configuration.
     UpdateNode {
         /// The node.
         node: NodeId,
@@ -136,9 +141,10 @@ pub enum Change {
         /// Slots that have an owner.
         slots: Vec<SlotRange>,
     },
-    /// Slots go from a source shard to a target shard that has all of their data. Applies only while both shards' registers are as they
-    /// were when their masters agreed. So a master that started again or was replaced voids the move: only the former process knew that it
-    /// had closed the slots, or that it had their data.
+    /// Slots go from a source shard to a target shard that has all of their data. Applies only while both
+    /// shards' registers are as they were when their masters agreed. So a master that started again or was
+    /// replaced voids the move: only the former process knew that it had closed the slots, or that it had
+    /// their data.
     MoveSlots {
         /// The slots; all of them move or none.
         slots: Vec<SlotRange>,
@@ -165,7 +171,8 @@ pub enum Change {
         /// The node holds no keys. This matters only for a master; a replica's copy is dropped.
         node_is_empty: bool,
     },
-    /// Begins an election, which fences the shard's epoch. The outcome names the new epoch, at which the members report their positions.
+    /// Begins an election, which fences the shard's epoch. The outcome names the new epoch, at which the
+    /// members report their positions.
     BeginElection {
         /// The shard.
         shard: ShardId,
@@ -199,7 +206,8 @@ pub enum Change {
         /// The register as the proposer saw it; `pending` names the handover.
         expected: Expected,
     },
-    /// Replaces the in-sync set by a smaller or larger one, or by the same one, which voids earlier proposals about it.
+    /// Replaces the in-sync set by a smaller or larger one, or by the same one, which voids earlier proposals
+    /// about it.
     SetInSync {
         /// The shard.
         shard: ShardId,
@@ -210,7 +218,8 @@ pub enum Change {
         /// The new set.
         to: BTreeSet<NodeId>,
     },
-    /// Replaces the voters, which order the changes in the metadata group and decide whether a node has failed.
+    /// Replaces the voters, which order the changes in the metadata group and decide whether a node has
+    /// failed.
     SetVoters {
         /// The voters as the proposer saw them.
         from: BTreeSet<NodeId>,
@@ -224,15 +233,17 @@ pub enum Change {
         /// The new standbys; `None`: every node of the cluster becomes a member of the group.
         to: Option<BTreeSet<NodeId>>,
     },
-    /// The newest voters are known to so many members that the former ones grant nothing more to a master that does not know them. From
-    /// then on Raft's membership follows.
+    /// The newest voters are known to so many members that the former ones grant nothing more to a master
+    /// that does not know them. From then on Raft's membership follows.
     ConfirmVoters {
-        /// The change of voters that is known ([`Registry::voters_version`](crate::Registry::voters_version)).
+        /// The change of voters that is known
+        /// ([`Registry::voters_version`](crate::Registry::voters_version)).
         voters_version: u64,
     },
     /// Ends the time in which the former voters count as well: no master can hold a lease from them any more.
     RetireFormerVoters {
-        /// The change of voters that is finished by this ([`Registry::voters_version`](crate::Registry::voters_version)).
+        /// The change of voters that is finished by this
+        /// ([`Registry::voters_version`](crate::Registry::voters_version)).
         voters_version: u64,
     },
     /// Records by which `write-ack` the shard's master acknowledges, which decides who may be promoted.
@@ -244,7 +255,8 @@ pub enum Change {
         /// The master's `write-ack`.
         write_ack: WriteAck,
     },
-    /// CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS: begins an election that `node` may win although it lacks acknowledged writes.
+    /// CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS: begins an election that `node` may win although it lacks
+    /// acknowledged writes.
     AcceptLoss {
         /// The shard.
         shard: ShardId,
@@ -262,8 +274,9 @@ pub enum Change {
         /// Whether a member outside the in-sync set may be promoted when no member of the set can be reached.
         allowed: bool,
     },
-    /// Ends an election as [`Change::Promote`] does, but with a winner that may lack acknowledged writes. The winner alone is in sync
-    /// afterwards. Refused when the shard's `unclean-failover` is `no`, unless an operator has accepted the loss.
+    /// Ends an election as [`Change::Promote`] does, but with a winner that may lack acknowledged writes. The
+    /// winner alone is in sync afterwards. Refused when the shard's `unclean-failover` is `no`, unless an
+    /// operator has accepted the loss.
     PromoteUnclean {
         /// The shard.
         shard: ShardId,
@@ -272,7 +285,8 @@ pub enum Change {
         /// The new master.
         master: NodeId,
     },
-    /// A node reports the node timeout and lease time it is configured with, after a start or a change of its configuration.
+    /// A node reports the node timeout and lease time it is configured with, after a start or a change of its
+    /// configuration.
     ReportDurations {
         /// The node.
         node: NodeId,
@@ -313,7 +327,8 @@ pub enum Outcome {
         /// Claimed slots that the node did not get, because other shards own them.
         dropped: Vec<SlotRange>,
     },
-    /// It took effect at this epoch: that of an election or handover that began or ended, or the one that was set.
+    /// It took effect at this epoch: that of an election or handover that began or ended, or the one that was
+    /// set.
     Epoch(Epoch),
     /// It was refused, and the registry is as before.
     Refused(Refusal),
@@ -329,8 +344,8 @@ impl Outcome {
     }
 }
 
-/// Why a change or a command was refused; nothing was changed. Displays as the text of the error reply, which is Redis's own where Redis
-/// has one.
+/// Why a change or a command was refused; nothing was changed. Displays as the text of the error reply, which
+/// is Redis's own where Redis has one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Refusal {
     /// The cluster has no such node.
@@ -379,11 +394,13 @@ pub enum Refusal {
     ElectionUnderWay(ShardId),
     /// The node does not belong to the shard.
     NotAMember(NodeId),
-    /// The in-sync set has changed since the proposer read it, or the new one lacks the master or has nodes from outside the shard.
+    /// The in-sync set has changed since the proposer read it, or the new one lacks the master or has nodes
+    /// from outside the shard.
     InSyncSetChanged,
     /// The shard's `unclean-failover` is `no`, or no election is under way.
     UncleanNotAllowed(ShardId),
-    /// The voters have changed since the proposer read them, or the previous change of voters is not finished.
+    /// The voters have changed since the proposer read them, or the previous change of voters is not
+    /// finished.
     VotersChanged,
     /// An even or empty set of voters, or a voter that is not a member.
     BadVoters,
@@ -404,7 +421,8 @@ pub enum Refusal {
         /// The addresses of the members that have every acknowledged write.
         in_sync: Vec<String>,
     },
-    /// CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS while a member that may have every acknowledged write can take over, or may be alive.
+    /// CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS while a member that may have every acknowledged write can take
+    /// over, or may be alive.
     LossNotNeeded {
         /// The addresses of these members.
         members: Vec<String>,

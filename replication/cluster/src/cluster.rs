@@ -1,5 +1,5 @@
-//! The core itself: it passes each input to the parts and turns their answers into outputs. Only this module knows
-//! all parts; the parts have the rules.
+//! The core itself: it passes each input to the parts and turns their answers into outputs. Only this module
+//! knows all parts; the parts have the rules.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -48,15 +48,16 @@ pub struct Cluster {
     /// The voters of the metadata group's Raft.
     voting: Arc<BTreeSet<NodeId>>,
     can_vote: bool,
-    /// When this core started. It does not know which leases an earlier start of this node granted, so their time
-    /// counts from here.
+    /// When this core started. It does not know which leases an earlier start of this node granted, so their
+    /// time counts from here.
     started_ms: Option<u64>,
-    /// Added to the clock to make the tokens of pings, so that answers to an earlier start of this node match none
-    /// of them.
+    /// Added to the clock to make the tokens of pings, so that answers to an earlier start of this node match
+    /// none of them.
     token_base: u64,
     withheld: WithheldLeases,
     voter_change: VoterChange,
-    /// The elections that this node conducts as metadata leader: the epoch, and since when it has been watching.
+    /// The elections that this node conducts as metadata leader: the epoch, and since when it has been
+    /// watching.
     elections: BTreeMap<ShardId, (Epoch, u64)>,
     voters_checked_ms: u64,
     standbys_checked_ms: u64,
@@ -73,8 +74,8 @@ pub struct Cluster {
     forced_failover: ForcedFailover,
     positions: Option<LogReport>,
     holds_keys: bool,
-    /// The registry has had this node in the shard whose data it holds. If the node is missing from the registry
-    /// later, it was removed.
+    /// The registry has had this node in the shard whose data it holds. If the node is missing from the
+    /// registry later, it was removed.
     was_member: bool,
     proposed: Vec<(Change, u64)>,
     /// Members that were found at other addresses than those in the registry.
@@ -98,8 +99,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The core of node `me` at its start. `registry` comes from the log of the node's metadata group (unfounded on
-    /// a node that is joining). `seed` is for random numbers.
+    /// The core of node `me` at its start. `registry` comes from the log of the node's metadata group
+    /// (unfounded on a node that is joining). `seed` is for random numbers.
     pub fn new(
         me: NodeId,
         myself: OwnRecord,
@@ -156,8 +157,8 @@ impl Cluster {
         }
     }
 
-    /// Processes one input at the time `now_ms` (monotonic, never back) and returns everything that the driver has
-    /// to do about it.
+    /// Processes one input at the time `now_ms` (monotonic, never back) and returns everything that the
+    /// driver has to do about it.
     pub fn step(&mut self, now_ms: u64, input: Input) -> Outputs {
         let mut out = Outputs { wake_at_ms: now_ms + TICK_MS, ..Outputs::default() };
         self.started_ms.get_or_insert(now_ms);
@@ -231,7 +232,8 @@ impl Cluster {
         out
     }
 
-    /// Whether most voters have not answered this node for half the node timeout. A node that has just started gets as long.
+    /// Whether most voters have not answered this node for half the node timeout. A node that has just
+    /// started gets as long.
     fn is_cut_off(&self, now_ms: u64) -> bool {
         let detector = detector(&self.registry, self, now_ms);
         let ran_ms = self.started_ms.map_or(0, |started_ms| now_ms.saturating_sub(started_ms));
@@ -394,7 +396,8 @@ impl Cluster {
         }
     }
 
-    /// Whether the registry knows of this start of the node. Until then the node leads nothing and serves nothing.
+    /// Whether the registry knows of this start of the node. Until then the node leads nothing and serves
+    /// nothing.
     fn start_is_recorded(&self) -> bool {
         let record = self.registry.nodes.get(&self.me);
         !self.is_copy && record.is_none_or(|record| record.incarnation == self.myself.incarnation)
@@ -443,7 +446,8 @@ impl Cluster {
         out.send.push(Send { to: Destination::Node(node), message: Message { header, body } });
     }
 
-    /// Records that `voter` grants this node a lease, which counts from when the ping with this token was sent.
+    /// Records that `voter` grants this node a lease, which counts from when the ping with this token was
+    /// sent.
     fn on_grant(&mut self, now_ms: u64, voter: NodeId, token: u64) {
         let sent_ms = token.wrapping_sub(self.token_base);
         let is_mine = self.started_ms.is_some_and(|started| (started..=now_ms).contains(&sent_ms));
@@ -521,8 +525,8 @@ impl Cluster {
     }
 }
 
-/// The arguments of the detector's rules. Borrows the registry apart from the core, so that the core's table can be
-/// changed.
+/// The arguments of the detector's rules. Borrows the registry apart from the core, so that the core's table
+/// can be changed.
 fn detector<'a>(registry: &'a Registry, cluster: &Cluster, now_ms: u64) -> Detector<'a> {
     Detector { me: cluster.me, registry, now_ms, timeout_ms: cluster.node_timeout_ms() }
 }

@@ -1,18 +1,21 @@
-//! Two durations that the whole cluster shares through the registry: how long a node may be silent before it is suspected, and how
-//! long a lease lasts. Every member reports the values it is configured with, and the cluster uses the longest. So a rolling restart
-//! that changes a value changes it once for the whole cluster, not node by node.
+//! Two durations that the whole cluster shares through the registry: how long a node may be silent before it
+//! is suspected, and how long a lease lasts. Every member reports the values it is configured with, and the
+//! cluster uses the longest. So a rolling restart that changes a value changes it once for the whole cluster,
+//! not node by node.
 //!
-//! A change of the lease's length is treated as a change of voters to the same voters. Until no master can hold a lease of the former
-//! length any more, masters count on the shorter of the two lengths, and a successor waits for the longer one.
+//! A change of the lease's length is treated as a change of voters to the same voters. Until no master can
+//! hold a lease of the former length any more, masters count on the shorter of the two lengths, and a
+//! successor waits for the longer one.
 //!
-//! Members that run the previous version cannot read these values. Until every member has reported, each node uses its own configured
-//! node timeout, and a lease lasts eight tenths of it, as in that version.
+//! Members that run the previous version cannot read these values. Until every member has reported, each node
+//! uses its own configured node timeout, and a lease lasts eight tenths of it, as in that version.
 
 use alloc::collections::BTreeMap;
 
 use holdfast_ids::NodeId;
 
-/// A lease lasts at most this many tenths of the node timeout. In the previous version it lasted exactly that long.
+/// A lease lasts at most this many tenths of the node timeout. In the previous version it lasted exactly that
+/// long.
 const LEASE_TENTHS: u64 = 8;
 
 /// The two durations, as a node is configured or as the cluster uses them.
@@ -41,8 +44,8 @@ fn lease_by_timeout(node_timeout_ms: u64) -> u64 {
     node_timeout_ms * LEASE_TENTHS / 10
 }
 
-/// How long a voter must wait after granting a lease of this length until the lease has certainly run out. The voter measures by its
-/// own clock; clock rates may differ by less than an eighth.
+/// How long a voter must wait after granting a lease of this length until the lease has certainly run out.
+/// The voter measures by its own clock; clock rates may differ by less than an eighth.
 pub fn expired_after_ms(lease_ms: u64) -> u64 {
     lease_ms + lease_ms.div_ceil(8)
 }
@@ -54,12 +57,14 @@ pub struct ClusterDurations {
     pub reported: BTreeMap<NodeId, Durations>,
     /// What the cluster uses; `None` until every member has reported.
     pub in_force: Option<Durations>,
-    /// The lease's length before its last change; `None` as soon as no master can hold a lease of that length any more.
+    /// The lease's length before its last change; `None` as soon as no master can hold a lease of that length
+    /// any more.
     pub former_lease_ms: Option<u64>,
 }
 
 impl ClusterDurations {
-    /// The cluster's node timeout. Until every member has reported it is `own_ms`, this node's configured value.
+    /// The cluster's node timeout. Until every member has reported it is `own_ms`, this node's configured
+    /// value.
     pub fn node_timeout_ms(&self, own_ms: u64) -> u64 {
         self.in_force.map_or(own_ms, |durations| durations.node_timeout_ms)
     }
@@ -70,9 +75,9 @@ impl ClusterDurations {
         self.former_lease_ms.map_or(lease_ms, |former_ms| lease_ms.min(former_ms))
     }
 
-    /// Puts the longest reported values in force, once each of `members` has reported. Returns whether the lease's length changed.
-    /// `may_change_lease` says that no master can hold a lease of a former length any more; while it is false, values that would
-    /// change the lease's length have to wait.
+    /// Puts the longest reported values in force, once each of `members` has reported. Returns whether the
+    /// lease's length changed. `may_change_lease` says that no master can hold a lease of a former length any
+    /// more; while it is false, values that would change the lease's length have to wait.
     pub fn update_in_force<R>(&mut self, members: &BTreeMap<NodeId, R>, may_change_lease: bool) -> bool {
         self.reported.retain(|node, _| members.contains_key(node));
         let longest = self.reported.values().copied().reduce(Durations::longest);
@@ -91,8 +96,8 @@ impl ClusterDurations {
         is_other
     }
 
-    /// After a recovery only `members` are left. What they are configured with is in force at once: none of them runs, so no master can
-    /// hold a lease of a former length.
+    /// After a recovery only `members` are left. What they are configured with is in force at once: none of
+    /// them runs, so no master can hold a lease of a former length.
     pub fn keep_only<R>(&mut self, members: &BTreeMap<NodeId, R>) {
         self.update_in_force(members, true);
         self.former_lease_ms = None;
@@ -153,7 +158,8 @@ mod tests {
                 (registry.durations.lease_ms(1), registry.durations.longest_lease_ms(1))
             };
             let seen = durations(&registry);
-            // In the second round the longer value of node 2 keeps the lease long until node 2 reports 600, too.
+            // In the second round the longer value of node 2 keeps the lease long until node 2 reports 600,
+            // too.
             assert_eq!(seen, between);
             assert!(
                 registry.voters_version + 1 >= registry.version,

@@ -1,5 +1,5 @@
-//! What the cluster core tells its driver: what to do with the log and with clients, and what happened, for the server's
-//! log file.
+//! What the cluster core tells its driver: what to do with the log and with clients, and what happened, for
+//! the server's log file.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -25,16 +25,17 @@ pub enum Role {
     },
 }
 
-/// Something happened. The driver writes every event to the server's log file. `Role`, `Fence`, `PauseWrites`,
-/// `ResumeWrites`, `Join`, `Removed`, `Met`, `MeetFailed`, `MoveSlots` and `MigrateReplica` ask it to act, too.
+/// Something happened. The driver writes every event to the server's log file. `Role`, `Fence`,
+/// `PauseWrites`, `ResumeWrites`, `Join`, `Removed`, `Met`, `MeetFailed`, `MoveSlots` and `MigrateReplica`
+/// ask it to act, too.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// This node has another shard, epoch, role or master than before (also sent once after the start).
     ///
-    /// A master takes no frame of an older epoch, appends an EpochStart when the log's epoch is older, applies what is
-    /// logged, and serves. A replica follows `master`; when it rejoins, it sets a diverged tail aside. When the log is that
-    /// of another shard, the log and the data are of no use here: a replica takes a full copy, and a master (a node that
-    /// was forgotten and founded a cluster again) starts empty.
+    /// A master takes no frame of an older epoch, appends an EpochStart when the log's epoch is older,
+    /// applies what is logged, and serves. A replica follows `master`; when it rejoins, it sets a diverged
+    /// tail aside. When the log is that of another shard, the log and the data are of no use here: a replica
+    /// takes a full copy, and a master (a node that was forgotten and founded a cluster again) starts empty.
     ///
     /// Afterwards feed [`crate::Input::Log`] with `fence` at least `epoch`.
     Role {
@@ -45,17 +46,17 @@ pub enum Event {
         /// Its role.
         role: Role,
     },
-    /// An election at `epoch` is under way in this node's shard. Accept no more frames of an older epoch, and send no more
-    /// acknowledgements of one, neither to a master nor to a client. Once that is certain, feed [`crate::Input::Log`]
-    /// with `fence` at least `epoch`.
+    /// An election at `epoch` is under way in this node's shard. Accept no more frames of an older epoch, and
+    /// send no more acknowledgements of one, neither to a master nor to a client. Once that is certain, feed
+    /// [`crate::Input::Log`] with `fence` at least `epoch`.
     Fence {
         /// The shard.
         shard: ShardId,
         /// The election's epoch.
         epoch: Epoch,
     },
-    /// Hold clients' writes and everything else that appends to the log (expiry, eviction), but go on streaming. Then feed
-    /// [`crate::Input::WritesPaused`].
+    /// Hold clients' writes and everything else that appends to the log (expiry, eviction), but go on
+    /// streaming. Then feed [`crate::Input::WritesPaused`].
     PauseWrites {
         /// The shard.
         shard: ShardId,
@@ -64,13 +65,14 @@ pub enum Event {
         /// The replica that takes over.
         to: NodeId,
     },
-    /// The handover is over. Let the held writes go on, or answer them with MOVED if this node is a replica by now.
+    /// The handover is over. Let the held writes go on, or answer them with MOVED if this node is a replica
+    /// by now.
     ResumeWrites {
         /// The shard.
         shard: ShardId,
     },
-    /// This node is now a member of another cluster. Leave its own metadata group, drop that group's log, and become a
-    /// learner of the new group. Feed nothing but ticks and messages until the new registry arrives.
+    /// This node is now a member of another cluster. Leave its own metadata group, drop that group's log, and
+    /// become a learner of the new group. Feed nothing but ticks and messages until the new registry arrives.
     Join {
         /// The cluster.
         cluster: ClusterId,
@@ -96,28 +98,32 @@ pub enum Event {
         /// The shard.
         shard: ShardId,
     },
-    /// This node is a master that cannot write its log. It asks for an election that a certain in-sync replica is to win.
+    /// This node is a master that cannot write its log. It asks for an election that a certain in-sync
+    /// replica is to win.
     CannotWriteLog {
         /// The shard.
         shard: ShardId,
         /// The replica that is to take over.
         to: NodeId,
     },
-    /// `cluster-rebalance-masters`: this node, the metadata leader, asks for the handover of a shard to another machine.
+    /// `cluster-rebalance-masters`: this node, the metadata leader, asks for the handover of a shard to
+    /// another machine.
     RebalanceHandover {
         /// The shard.
         shard: ShardId,
         /// The replica that is to take over.
         to: NodeId,
     },
-    /// `cluster-rebalance-slots`: this node, the metadata leader, has these slots moved, as by CLUSTER MIGRATESLOTS.
+    /// `cluster-rebalance-slots`: this node, the metadata leader, has these slots moved, as by CLUSTER
+    /// MIGRATESLOTS.
     MoveSlots {
         /// The slots, all of one shard.
         slots: Vec<SlotRange>,
         /// The master that gets them.
         to: NodeId,
     },
-    /// This node is a replica that its master can spare. It is to follow another master, which has no replica.
+    /// This node is a replica that its master can spare. It is to follow another master, which has no
+    /// replica.
     MigrateReplica {
         /// The new master.
         to: NodeId,
@@ -134,7 +140,8 @@ pub enum Event {
     Durations(Durations),
     /// A suspected node answers again.
     AnswersAgain(NodeId),
-    /// A majority of the voters suspects a node (FAIL). Another node said so, or this node counted the reports.
+    /// A majority of the voters suspects a node (FAIL). Another node said so, or this node counted the
+    /// reports.
     Failed {
         /// The node.
         node: NodeId,
@@ -161,8 +168,8 @@ pub enum Event {
         /// Its old master.
         was: NodeId,
     },
-    /// A shard was given to a member that may lack acknowledged writes (`unclean-failover yes`), because no member of the
-    /// in-sync set could be reached.
+    /// A shard was given to a member that may lack acknowledged writes (`unclean-failover yes`), because no
+    /// member of the in-sync set could be reached.
     UncleanPromotion {
         /// The shard.
         shard: ShardId,

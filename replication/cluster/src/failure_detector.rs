@@ -1,5 +1,6 @@
-//! Detects failed nodes: suspicion (PFAIL), voters' reports and how long they count, failure by a majority of voters (FAIL), and how
-//! each is cleared. The detector only marks nodes; the metadata group decides which node takes over.
+//! Detects failed nodes: suspicion (PFAIL), voters' reports and how long they count, failure by a majority of
+//! voters (FAIL), and how each is cleared. The detector only marks nodes; the metadata group decides which
+//! node takes over.
 
 use alloc::vec::Vec;
 
@@ -12,7 +13,8 @@ use crate::view::{Health, Liveness};
 
 /// A voter's report that it suspects a node counts for this many node timeouts.
 pub const REPORT_VALIDITY_TIMEOUTS: u64 = 2;
-/// When a failed master of slots answers again and has no successor after this many node timeouts, its FAIL is cleared.
+/// When a failed master of slots answers again and has no successor after this many node timeouts, its FAIL
+/// is cleared.
 pub const FAIL_UNDO_TIMEOUTS: u64 = 2;
 
 /// The common arguments of all rules: the node that watches, the registry, and the time.
@@ -39,9 +41,10 @@ impl Detector<'_> {
         expired_after_ms(self.registry.durations.longest_lease_ms(self.timeout_ms))
     }
 
-    /// The host of `node` refuses connections to the node's bus port: the process has ended. Returns whether the node was not suspected
-    /// before. A host or network that is down refuses nothing, so the node timeout is still needed for those. A firewall may refuse
-    /// connections to a node that lives. Therefore a refusal only makes an election begin sooner and decides nothing else.
+    /// The host of `node` refuses connections to the node's bus port: the process has ended. Returns whether
+    /// the node was not suspected before. A host or network that is down refuses nothing, so the node timeout
+    /// is still needed for those. A firewall may refuse connections to a node that lives. Therefore a refusal
+    /// only makes an election begin sooner and decides nothing else.
     pub fn on_connection_refused(&self, table: &mut NodeTable, node: NodeId) -> bool {
         // A node that has not been heard since this node started may be starting, too.
         let Some(peer) = table.get_mut(node).filter(|peer| peer.heard_ms.is_some()) else {
@@ -54,9 +57,10 @@ impl Detector<'_> {
         is_news
     }
 
-    /// Marks nodes as suspected and returns them: a ping to them has been unanswered for the node timeout. Other messages from them do
-    /// not count. A node sends its answers and its own messages over one connection, so if only the answers are missing, it does not
-    /// receive this node's pings. A failed node stays suspected.
+    /// Marks nodes as suspected and returns them: a ping to them has been unanswered for the node timeout.
+    /// Other messages from them do not count. A node sends its answers and its own messages over one
+    /// connection, so if only the answers are missing, it does not receive this node's pings. A failed node
+    /// stays suspected.
     pub fn mark_suspected(&self, table: &mut NodeTable) -> Vec<NodeId> {
         let mut suspects = Vec::new();
         for (id, peer) in table.iter_mut() {
@@ -119,8 +123,8 @@ impl Detector<'_> {
         self.registry.voters.contains(&reporter) && age_ms <= REPORT_VALIDITY_TIMEOUTS * self.timeout_ms
     }
 
-    /// Marks nodes as failed and returns them: this node suspects them, and so does a majority of the voters, this node included if it
-    /// is one.
+    /// Marks nodes as failed and returns them: this node suspects them, and so does a majority of the voters,
+    /// this node included if it is one.
     pub fn mark_failed(&self, table: &mut NodeTable) -> Vec<NodeId> {
         let mine = usize::from(self.registry.voters.contains(&self.me) && self.is_answered(table));
         let mut failed = Vec::new();
@@ -148,8 +152,9 @@ impl Detector<'_> {
         }
     }
 
-    /// Clears the FAIL of nodes and returns them. They must have answered since they failed. A master of slots must also have no
-    /// election under way, and either no living replica or no successor for [`FAIL_UNDO_TIMEOUTS`].
+    /// Clears the FAIL of nodes and returns them. They must have answered since they failed. A master of
+    /// slots must also have no election under way, and either no living replica or no successor for
+    /// [`FAIL_UNDO_TIMEOUTS`].
     pub fn mark_recovered(&self, table: &mut NodeTable) -> Vec<NodeId> {
         let back = |peer: &Peer, failed_ms| {
             peer.suspected_ms.is_none() && peer.pong_ms.is_some_and(|pong| pong > failed_ms)
@@ -176,7 +181,8 @@ impl Detector<'_> {
         register.pending.is_none() && (long_ago || !has_living_replica)
     }
 
-    /// The metadata group has just made `node` a master, so it is alive: clears its FAIL. Returns whether it had one.
+    /// The metadata group has just made `node` a master, so it is alive: clears its FAIL. Returns whether it
+    /// had one.
     pub fn clear_failed(&self, table: &mut NodeTable, node: NodeId) -> bool {
         let was_failed = table.get(node).is_some_and(|peer| peer.failed_ms.is_some());
         if was_failed {
@@ -197,7 +203,8 @@ impl Detector<'_> {
         }
     }
 
-    /// This node stood still for a while and may have missed answers. The time of unanswered pings counts from now.
+    /// This node stood still for a while and may have missed answers. The time of unanswered pings counts
+    /// from now.
     pub fn restart_ping_timeouts(&self, table: &mut NodeTable) {
         for (_, peer) in table.iter_mut() {
             if let Some(ping_sent) = &mut peer.ping_sent_ms {
@@ -206,15 +213,16 @@ impl Detector<'_> {
         }
     }
 
-    /// Whether a majority of the voters, this node included if it is one, answered pings that were sent within the node timeout.
-    /// Answers are needed because a node whose own messages get lost may be replaced without noticing.
+    /// Whether a majority of the voters, this node included if it is one, answered pings that were sent
+    /// within the node timeout. Answers are needed because a node whose own messages get lost may be replaced
+    /// without noticing.
     pub fn has_majority(&self, table: &NodeTable) -> bool {
         self.is_majority(self.voters_answering(table).count())
     }
 
-    /// Whether a majority of the voters answered pings that were sent within half the node timeout. Otherwise this node may be the one
-    /// that is cut off. Then its suspicions do not count, and it should not lead the metadata group. It notices that before it suspects
-    /// any other node.
+    /// Whether a majority of the voters answered pings that were sent within half the node timeout. Otherwise
+    /// this node may be the one that is cut off. Then its suspicions do not count, and it should not lead the
+    /// metadata group. It notices that before it suspects any other node.
     pub fn is_answered(&self, table: &NodeTable) -> bool {
         self.is_majority(self.voters_answering_within(table, self.timeout_ms / 2).count())
     }

@@ -12,8 +12,8 @@ use crate::testing::{apply_ok, cluster, node_id, shard_id};
 
 const TIMEOUT_MS: u64 = 1000;
 
-/// The detector's arguments for node `me`. Most tests use three masters with one replica each; nodes 1 to 5 are
-/// voters, node 6 is not.
+/// The detector's arguments for node `me`. Most tests use three masters with one replica each; nodes 1 to 5
+/// are voters, node 6 is not.
 fn detector(registry: &Registry, me: u8, now_ms: u64) -> Detector<'_> {
     Detector { me: node_id(me), registry, now_ms, timeout_ms: TIMEOUT_MS }
 }

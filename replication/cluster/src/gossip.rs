@@ -1,6 +1,7 @@
-//! Decides which nodes to ping now, and what to tell them about other nodes. Every second a node pings the stalest of a few random
-//! nodes, and also every node that it has not heard of for too long. A message reports on a few random members and, when a voter
-//! sends it, on the suspected ones. For the cost with many nodes see docs/gossip-scale.md.
+//! Decides which nodes to ping now, and what to tell them about other nodes. Every second a node pings the
+//! stalest of a few random nodes, and also every node that it has not heard of for too long. A message
+//! reports on a few random members and, when a voter sends it, on the suspected ones. For the cost with many
+//! nodes see docs/gossip-scale.md.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -18,27 +19,30 @@ const RANDOM_PING_EVERY_MS: u64 = 1000;
 const RANDOM_PING_SAMPLE: usize = 5;
 /// How often a voter pings every node in a small cluster, so that it notices a silent node at once.
 const VOTER_PING_EVERY_MS_MIN: u64 = 250;
-/// A voter's interval grows by this much per node of the cluster, so that it sends at most 250 pings a second.
+/// A voter's interval grows by this much per node of the cluster, so that it sends at most 250 pings a
+/// second.
 const VOTER_PING_EVERY_MS_PER_NODE: u64 = 4;
 /// An unanswered ping is repeated after this time, or after a quarter of the node timeout if that is shorter.
 const REPEAT_PING_MS_MAX: u64 = 1000;
-/// A ping to a voter that has never answered since this node started is repeated after this time. The voter's answers are lost until
-/// it has dialed this node anew, and this node serves nothing before a majority of the voters has answered.
+/// A ping to a voter that has never answered since this node started is repeated after this time. The voter's
+/// answers are lost until it has dialed this node anew, and this node serves nothing before a majority of the
+/// voters has answered.
 const FIRST_PING_REPEAT_MS: u64 = 200;
-/// With many silent nodes, pings are repeated after this time per silent node, so that there are at most a hundred such pings a
-/// second. Pings to voters are not slowed down.
+/// With many silent nodes, pings are repeated after this time per silent node, so that there are at most a
+/// hundred such pings a second. Pings to voters are not slowed down.
 const REPEAT_PING_MS_PER_UNHEALTHY: u64 = 10;
 /// A message reports on at least this many members besides the suspected ones, and on a tenth of all.
 const REPORTS_MIN: usize = 3;
-/// A message reports on at most this many members besides the suspected ones. Such reports only save pings: the registry says which
-/// nodes are members, and suspicions are always reported.
+/// A message reports on at most this many members besides the suspected ones. Such reports only save pings:
+/// the registry says which nodes are members, and suspicions are always reported.
 const REPORTS_MAX: usize = 30;
 /// A message reports on at most this many suspected nodes.
 const SUSPECTS_MAX: usize = 100;
 
 /// How many times a master asks for a new lease in the time that one lease lasts.
 const RENEWALS_PER_LEASE: u64 = 4;
-/// In a cluster with at least this many nodes masters ask half as often, because every master asks every voter.
+/// In a cluster with at least this many nodes masters ask half as often, because every master asks every
+/// voter.
 const MANY_NODES: usize = 200;
 
 /// Which members a message reports on.
@@ -46,12 +50,14 @@ const MANY_NODES: usize = 200;
 pub enum ReportScope {
     /// A few random members, and those that a voter suspects.
     SomeMembers,
-    /// Only the members that a voter suspects. Pings that renew a lease are sent often, so they are kept short.
+    /// Only the members that a voter suspects. Pings that renew a lease are sent often, so they are kept
+    /// short.
     SuspectsOnly,
 }
 
 impl ReportScope {
-    /// What to tell in the answer to a ping with these reports: a ping without reports on random members gets an answer without them.
+    /// What to tell in the answer to a ping with these reports: a ping without reports on random members gets
+    /// an answer without them.
     pub fn for_answer_to(reports: &[NodeReport]) -> Self {
         if reports.iter().all(|report| report.suspected) { Self::SuspectsOnly } else { Self::SomeMembers }
     }
@@ -95,8 +101,8 @@ impl Gossip {
     }
 }
 
-/// The nodes whose connections the driver should replace. A ping to them has been unanswered for half the node timeout, perhaps
-/// because the connection is dead without an error.
+/// The nodes whose connections the driver should replace. A ping to them has been unanswered for half the
+/// node timeout, perhaps because the connection is dead without an error.
 pub fn due_reconnects(detector: &Detector<'_>, table: &mut NodeTable) -> Vec<NodeId> {
     let half_ms = detector.timeout_ms / 2;
     let mut due = Vec::new();
@@ -144,7 +150,8 @@ fn stalest_of_a_few(table: &NodeTable, rng: &mut Random) -> Option<NodeId> {
         .min_by_key(|id| table.get(*id).and_then(|peer| peer.pong_ms))
 }
 
-/// The reports on other members for a message to `to`. A node that is itself cut off from most voters reports no suspicion.
+/// The reports on other members for a message to `to`. A node that is itself cut off from most voters reports
+/// no suspicion.
 pub fn reports_for(
     detector: &Detector<'_>,
     table: &NodeTable,
@@ -188,8 +195,9 @@ pub fn reports_for(
         .collect()
 }
 
-/// The indexes of the members that a voter reports as suspected: first those that have not failed yet, because a majority still has
-/// to agree on them, then the failed ones. When there are too many for one message, each message starts with a random one.
+/// The indexes of the members that a voter reports as suspected: first those that have not failed yet,
+/// because a majority still has to agree on them, then the failed ones. When there are too many for one
+/// message, each message starts with a random one.
 fn suspects(table: &NodeTable, rng: &mut Random) -> Vec<usize> {
     let (mut open, mut settled): (Vec<_>, Vec<_>) =
         table.unhealthy().partition(|(_, peer)| peer.failed_ms.is_none());
@@ -200,7 +208,8 @@ fn suspects(table: &NodeTable, rng: &mut Random) -> Vec<usize> {
     open.into_iter().chain(settled).map(|(index, _)| index).take(SUSPECTS_MAX).collect()
 }
 
-/// Takes in what `reporter` told about others. Returns whether a majority may suspect a node now. Only voters' suspicions count.
+/// Takes in what `reporter` told about others. Returns whether a majority may suspect a node now. Only
+/// voters' suspicions count.
 pub fn on_reports(
     detector: &Detector<'_>,
     table: &mut NodeTable,

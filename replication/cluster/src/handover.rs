@@ -1,6 +1,7 @@
-//! Planned failover (CLUSTER FAILOVER). The replica asks for it through the register, the master holds writes and reports the end of its
-//! log, and the replica catches up and is promoted. Abort and promotion are compare-and-sets on one register, so that writes resume only
-//! once the promotion can no longer happen. A master that is about to stop begins the handover itself.
+//! Planned failover (CLUSTER FAILOVER). The replica asks for it through the register, the master holds writes
+//! and reports the end of its log, and the replica catches up and is promoted. Abort and promotion are
+//! compare-and-sets on one register, so that writes resume only once the promotion can no longer happen. A
+//! master that is about to stop begins the handover itself.
 
 use holdfast_ids::{Epoch, LogPoint, NodeId, ShardId};
 
@@ -40,7 +41,8 @@ pub enum ReplicaStep {
     GaveUp(ShardId),
 }
 
-/// Whether `me` may begin a handover or a forced election now: it must be a replica. Returns its shard and register.
+/// Whether `me` may begin a handover or a forced election now: it must be a replica. Returns its shard and
+/// register.
 pub fn may_fail_over(registry: &Registry, me: NodeId) -> Result<(ShardId, &ShardRegister), Refusal> {
     let (shard, register) = registry.shard_of(me).ok_or(Refusal::UnknownNode(me))?;
     if register.master == me {
@@ -49,9 +51,9 @@ pub fn may_fail_over(registry: &Registry, me: NodeId) -> Result<(ShardId, &Shard
     Ok((shard, register))
 }
 
-/// The handover with which the master `me` leaves. The successor is one of the replicas for which `positions` returns healthy positions.
-/// Members of the in-sync set come first, because they catch up soonest; among those the freshest is chosen. A replica outside the set has
-/// caught up, too, when it is promoted.
+/// The handover with which the master `me` leaves. The successor is one of the replicas for which `positions`
+/// returns healthy positions. Members of the in-sync set come first, because they catch up soonest; among
+/// those the freshest is chosen. A replica outside the set has caught up, too, when it is promoted.
 pub fn handover_to_best_replica(
     registry: &Registry,
     me: NodeId,
@@ -68,8 +70,8 @@ pub fn handover_to_best_replica(
         let at = positions(node).filter(|at| at.can_write)?;
         match at.shard == shard {
             true => at.whole.then(|| at.freshness()),
-            // It came from another shard a moment ago, and its gossip is older than that. The master added it to the in-sync set, so it has
-            // the data.
+            // It came from another shard a moment ago, and its gossip is older than that. The master added it
+            // to the in-sync set, so it has the data.
             false => register.in_sync.contains(&node).then(Default::default),
         }
     };
@@ -80,8 +82,9 @@ pub fn handover_to_best_replica(
     Ok(Change::BeginHandover { shard, expected: register.expected(), to })
 }
 
-/// The election with which the master `me` leaves at once, because it cannot write its log. The successor is the freshest healthy member of
-/// the in-sync set. It has every acknowledged write, so there is nothing to wait for.
+/// The election with which the master `me` leaves at once, because it cannot write its log. The successor is
+/// the freshest healthy member of the in-sync set. It has every acknowledged write, so there is nothing to
+/// wait for.
 pub fn election_when_log_fails(
     registry: &Registry,
     me: NodeId,
@@ -139,8 +142,8 @@ impl ReplicaSide {
             _ => None,
         };
         if mine.is_some() && self.asked.is_none() {
-            // Another node began this handover (the metadata leader spreads masters, or the master stops), unless this node asked for it
-            // and has given up since.
+            // Another node began this handover (the metadata leader spreads masters, or the master stops),
+            // unless this node asked for it and has given up since.
             let is_late = self.gave_up_ms.is_some_and(|then| now_ms.saturating_sub(then) < HANDOVER_MS_MAX);
             self.asked = Some((shard, if is_late { now_ms.saturating_sub(HANDOVER_MS_MAX) } else { now_ms }));
         }
@@ -167,14 +170,15 @@ impl ReplicaSide {
 
     fn has_caught_up(&self, epoch: Epoch, shard: ShardId, positions: Option<LogReport>) -> bool {
         let Some(end) = self.ready.filter(|(of, _)| *of == epoch).map(|(_, end)| end) else { return false };
-        // A client's long read may keep this node from applying what its log has. Meanwhile it could not serve as master.
+        // A client's long read may keep this node from applying what its log has. Meanwhile it could not
+        // serve as master.
         let has_all = |at: LogReport| at.written >= end && at.applied_lsn >= end.lsn;
         positions.is_some_and(|at| at.shard == shard && at.whole && has_all(at))
     }
 }
 
-/// A forced failover that this node asked for. It is proposed again until the register has it, because proposals get lost while the
-/// metadata group has no leader.
+/// A forced failover that this node asked for. It is proposed again until the register has it, because
+/// proposals get lost while the metadata group has no leader.
 #[derive(Clone, Debug, Default)]
 pub struct ForcedFailover {
     asked: Option<Forced>,

@@ -1,5 +1,6 @@
-//! How far members have acknowledged the log, why a replica is out of the in-sync set, and when to ask for a smaller or larger set. Pure
-//! functions of what members reported; `in_sync_keeper` has the state of a master that uses them.
+//! How far members have acknowledged the log, why a replica is out of the in-sync set, and when to ask for a
+//! smaller or larger set. Pure functions of what members reported; `in_sync_keeper` has the state of a master
+//! that uses them.
 
 use alloc::collections::BTreeSet;
 
@@ -36,8 +37,8 @@ impl Ack {
 pub struct Follower {
     /// The replica.
     pub node: NodeId,
-    /// For how long it has owed an acknowledgement of records that the master has written; `u64::MAX` when it leaves or has been away for
-    /// too long.
+    /// For how long it has owed an acknowledgement of records that the master has written; `u64::MAX` when it
+    /// leaves or has been away for too long.
     pub lag_ms: u64,
     /// It could be promoted, has been streaming for a while, and made up for its last backlog in time.
     pub is_steady: bool,
@@ -56,8 +57,8 @@ pub enum OutOfSyncReason {
     Copying,
     /// Its disk accepts nothing more, or syncs too slowly (`appendfsync always`).
     Disk,
-    /// It is connected and has sent nothing since it was sent the records it owes an acknowledgement for. It is paused, or its disk or the
-    /// network hangs.
+    /// It is connected and has sent nothing since it was sent the records it owes an acknowledgement for. It
+    /// is paused, or its disk or the network hangs.
     Silent,
     /// It sends acknowledgements, but falls behind.
     Lag,
@@ -98,7 +99,8 @@ pub struct Condition {
     pub silent_ms: u64,
 }
 
-/// What keeps a replica in this condition out of the in-sync set. Of several causes the most direct one is returned.
+/// What keeps a replica in this condition out of the in-sync set. Of several causes the most direct one is
+/// returned.
 pub fn out_of_sync_reason(condition: &Condition) -> OutOfSyncReason {
     match condition.owes_ms {
         _ if !condition.can_write => OutOfSyncReason::Disk,
@@ -116,7 +118,8 @@ pub fn out_of_sync_reason(condition: &Condition) -> OutOfSyncReason {
 pub enum SetChange {
     /// A set without the replicas that lag. Writes wait for them until this change is committed.
     Shrink(BTreeSet<NodeId>),
-    /// A set with the replicas that have caught up. Writes wait for them even before the master asks for this change.
+    /// A set with the replicas that have caught up. Writes wait for them even before the master asks for this
+    /// change.
     Grow(BTreeSet<NodeId>),
     /// The same set again, which voids earlier proposals that may still be on their way.
     Confirm,
@@ -124,9 +127,10 @@ pub enum SetChange {
     WriteAck(WriteAck),
 }
 
-/// The change to ask for now, if any: first replicas that lag are dropped, then replicas that are ready are added. A ready replica may
-/// still lack acknowledged writes. Under a steady load it always does, as long as writes do not wait for it. Writes already wait for the
-/// replicas in `joining`, and these stay ready for as long as a member would stay in the set.
+/// The change to ask for now, if any: first replicas that lag are dropped, then replicas that are ready are
+/// added. A ready replica may still lack acknowledged writes. Under a steady load it always does, as long as
+/// writes do not wait for it. Writes already wait for the replicas in `joining`, and these stay ready for as
+/// long as a member would stay in the set.
 pub fn next_set(
     current: &BTreeSet<NodeId>,
     joining: &BTreeSet<NodeId>,

@@ -1,6 +1,7 @@
-//! A master's part in keeping its shard's in-sync set: which members its writes wait for, and what it asks of the metadata group. The
-//! register decides which members are in the set. A proposal with an unknown outcome can take effect at any time until the register's
-//! generation moves. Until then the master acts as if it already had.
+//! A master's part in keeping its shard's in-sync set: which members its writes wait for, and what it asks of
+//! the metadata group. The register decides which members are in the set. A proposal with an unknown outcome
+//! can take effect at any time until the register's generation moves. Until then the master acts as if it
+//! already had.
 
 use alloc::collections::BTreeSet;
 
@@ -39,8 +40,8 @@ pub struct InSyncKeeper {
 }
 
 impl InSyncKeeper {
-    /// This node begins an epoch as master, and its log ends at `end`, with the record that begins the epoch. Everything that was
-    /// acknowledged in earlier epochs is below `end`.
+    /// This node begins an epoch as master, and its log ends at `end`, with the record that begins the epoch.
+    /// Everything that was acknowledged in earlier epochs is below `end`.
     pub fn begin_epoch(&mut self, end: Lsn) {
         self.acknowledged_lsn = end;
     }
@@ -61,8 +62,8 @@ impl InSyncKeeper {
         (self.write_ack, self.generation) = (write_ack, generation);
     }
 
-    /// Whether elections are sure to promote only members of the set. Otherwise `write-ack in-sync` would promise too much, and nothing
-    /// is acknowledged under it.
+    /// Whether elections are sure to promote only members of the set. Otherwise `write-ack in-sync` would
+    /// promise too much, and nothing is acknowledged under it.
     pub fn binds_elections(&self) -> bool {
         self.write_ack == WriteAck::InSync && !self.may_be_local
     }
@@ -72,21 +73,23 @@ impl InSyncKeeper {
         self.in_sync.contains(&node) || self.joining.contains(&node)
     }
 
-    /// Whether the master is the only member of the set, or may be at any moment. Its own disk must then have a write before the write is
-    /// acknowledged. A replica that is only about to be added does not change that.
+    /// Whether the master is the only member of the set, or may be at any moment. Its own disk must then have
+    /// a write before the write is acknowledged. A replica that is only about to be added does not change
+    /// that.
     pub fn is_alone(&self, me: NodeId) -> bool {
         self.may_be_alone || self.in_sync.iter().all(|node| *node == me)
     }
 
-    /// Up to where `write-ack in-sync` lets writes be acknowledged. `acked` returns what a member has acknowledged in the master's present
-    /// epoch.
+    /// Up to where `write-ack in-sync` lets writes be acknowledged. `acked` returns what a member has
+    /// acknowledged in the master's present epoch.
     pub fn commit_limit(&self, terms: &CommitTerms, acked: impl Fn(NodeId) -> Ack) -> CommitLimit {
         if !self.binds_elections() {
             return CommitLimit::Written { others: Lsn::ZERO };
         }
         let others = self.in_sync.union(&self.joining).filter(|member| **member != terms.me);
         let others = others.map(|member| acked(*member).at(terms.durable)).fold(Lsn(u64::MAX), Lsn::min);
-        // Without a replica in the set, a write that is not on the disk would be in the memory of one machine only.
+        // Without a replica in the set, a write that is not on the disk would be in the memory of one machine
+        // only.
         if terms.durable || (terms.has_replicas && self.is_alone(terms.me)) {
             CommitLimit::Durable { others }
         } else {
@@ -94,16 +97,16 @@ impl InSyncKeeper {
         }
     }
 
-    /// What a master under `write-ack local` asks for: that any member may be promoted. Otherwise its shard would wait for members of a set
-    /// that it does not keep.
+    /// What a master under `write-ack local` asks for: that any member may be promoted. Otherwise its shard
+    /// would wait for members of a set that it does not keep.
     pub fn plan_local(&mut self) -> Option<SetChange> {
         let is_news = self.write_ack != WriteAck::Local;
         self.may_be_local |= is_news;
         is_news.then_some(SetChange::WriteAck(WriteAck::Local))
     }
 
-    /// The change of the set to ask for now, if any. From here on [`Self::commit_limit`] takes it into account. The new rule has to be in
-    /// force before the caller asks [`Self::may_ask`].
+    /// The change of the set to ask for now, if any. From here on [`Self::commit_limit`] takes it into
+    /// account. The new rule has to be in force before the caller asks [`Self::may_ask`].
     pub fn plan(&mut self, followers: &[Follower], lag_max_ms: u64) -> Option<SetChange> {
         if !self.binds_elections() {
             return Some(SetChange::WriteAck(WriteAck::InSync));
@@ -114,16 +117,18 @@ impl InSyncKeeper {
             Some(SetChange::Grow(to)) => self.joining.extend(to.difference(&self.in_sync)),
             Some(SetChange::Confirm | SetChange::WriteAck(_)) => {}
             None if self.joining.is_empty() && !self.may_be_alone => {}
-            // Writes wait for a replica outside the set, or for the disk although the set has other members. A new generation ends that.
+            // Writes wait for a replica outside the set, or for the disk although the set has other members.
+            // A new generation ends that.
             None => return Some(SetChange::Confirm),
         }
         change
     }
 
-    /// Whether the master may ask for `change` already. `followers` must be those with which it was planned. A master that is to be the
-    /// only member must first have everything on its disk that clients were told is done, because no other member vouches for it
-    /// afterwards. A replica that is to be added must first have everything that clients were told is done; some of it may date from before
-    /// the commit rule took the replica into account.
+    /// Whether the master may ask for `change` already. `followers` must be those with which it was planned.
+    /// A master that is to be the only member must first have everything on its disk that clients were told
+    /// is done, because no other member vouches for it afterwards. A replica that is to be added must first
+    /// have everything that clients were told is done; some of it may date from before the commit rule took
+    /// the replica into account.
     pub fn may_ask(&self, change: &SetChange, followers: &[Follower], durable_lsn: Lsn) -> bool {
         match change {
             SetChange::Shrink(to) if to.len() == 1 => durable_lsn >= self.acknowledged_lsn,
@@ -221,7 +226,8 @@ mod tests {
     fn under_constant_load_writes_wait_for_a_replica_and_then_it_is_added() {
         let mut keeper = keeper(&[1]);
         let mut followers = [follower(2, 900, true)];
-        // The replica's acknowledgement is always a moment old, and the master has acknowledged more writes since.
+        // The replica's acknowledgement is always a moment old, and the master has acknowledged more writes
+        // since.
         keeper.note_acknowledged(Lsn(90));
         assert_eq!(keeper.plan(&followers, 1000), None, "it is too slow to be waited for");
         followers[0].lag_ms = 400;
@@ -267,7 +273,8 @@ mod tests {
         assert_eq!(rule(&keeper, true, false), CommitLimit::Durable { others: Lsn(80) });
         assert!(!keeper.may_ask(&alone, &[], Lsn(79)));
         assert!(keeper.may_ask(&alone, &[], Lsn(80)));
-        // The replica has caught up while the proposal was on its way. Only a new generation shows that it will not be applied.
+        // The replica has caught up while the proposal was on its way. Only a new generation shows that it
+        // will not be applied.
         assert_eq!(keeper.plan(&[follower(2, 0, true)], 1000), Some(SetChange::Confirm));
         keeper.follow(&set(&[1, 2]), WriteAck::InSync, 8);
         assert_eq!(rule(&keeper, true, false), CommitLimit::Written { others: Lsn(80) });

@@ -1,5 +1,6 @@
-//! CLUSTER MEET: decides which of two nodes joins the other's cluster, and keeps track of the handshake. A node that
-//! is alone and holds no keys can give up its cluster. Two clusters that both have more than that are never merged.
+//! CLUSTER MEET: decides which of two nodes joins the other's cluster, and keeps track of the handshake. A
+//! node that is alone and holds no keys can give up its cluster. Two clusters that both have more than that
+//! are never merged.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -48,7 +49,8 @@ struct NewCluster {
     failed_ms: Option<u64>,
 }
 
-/// A meeting after which a cluster has admitted this node. It succeeds when this node finds itself in that cluster's registry.
+/// A meeting after which a cluster has admitted this node. It succeeds when this node finds itself in that
+/// cluster's registry.
 #[derive(Clone, Debug)]
 struct Admission {
     target: Target,
@@ -61,7 +63,8 @@ struct Admission {
 pub struct Joining {
     meetings: Vec<Meeting>,
     admission: Option<Admission>,
-    /// The cluster that this node has decided to join. Until it is a member there, it joins and admits no other.
+    /// The cluster that this node has decided to join. Until it is a member there, it joins and admits no
+    /// other.
     joining: Option<NewCluster>,
 }
 
@@ -116,16 +119,16 @@ impl Joining {
         }
     }
 
-    /// The cluster that the driver has to be told to join again, with members to contact. The cluster has admitted this node, so there is no
-    /// way back.
+    /// The cluster that the driver has to be told to join again, with members to contact. The cluster has
+    /// admitted this node, so there is no way back.
     pub fn due_again(&mut self, now_ms: u64) -> Option<(ClusterId, Vec<NodeRecord>)> {
         let new = self.joining.as_mut()?;
         new.failed_ms.take_if(|then| now_ms.saturating_sub(*then) >= JOIN_AGAIN_MS)?;
         Some((new.cluster, new.seeds.clone()))
     }
 
-    /// The nodes to which a Meet is due now, with the tokens. A node that could itself join another cluster asks one
-    /// node at a time: two clusters must not both admit it.
+    /// The nodes to which a Meet is due now, with the tokens. A node that could itself join another cluster
+    /// asks one node at a time: two clusters must not both admit it.
     pub fn due(&mut self, now_ms: u64, i_may_join: bool) -> Vec<(Target, u64)> {
         if self.is_joining() {
             return Vec::new();
@@ -142,7 +145,8 @@ impl Joining {
         due
     }
 
-    /// Removes the meetings whose time is up. Returns their targets, each with the reason why it could not be reached, if it could not.
+    /// Removes the meetings whose time is up. Returns their targets, each with the reason why it could not be
+    /// reached, if it could not.
     pub fn expired(&mut self, now_ms: u64, timeout_ms: u64) -> Vec<(Target, Option<Refusal>)> {
         let limit_ms = timeout_ms.max(MEET_MS_MIN);
         let is_over =
@@ -153,7 +157,8 @@ impl Joining {
         over.chain(admission.map(|at| (at.target, Some(Refusal::NotJoined)))).collect()
     }
 
-    /// The connection to `target` failed. If another attempt would fail in the same way, this ends the meeting and returns the reason.
+    /// The connection to `target` failed. If another attempt would fail in the same way, this ends the
+    /// meeting and returns the reason.
     pub fn on_unreached(&mut self, target: &Target, why: String, is_final: bool) -> Option<Refusal> {
         let index = self.meetings.iter().position(|meeting| meeting.target == *target)?;
         if is_final {
@@ -164,15 +169,16 @@ impl Joining {
         None
     }
 
-    /// This node has left its cluster: for the one that had admitted it, or, if it was reset meanwhile, for one of its own. Returns the
-    /// meeting that failed thereby.
+    /// This node has left its cluster: for the one that had admitted it, or, if it was reset meanwhile, for
+    /// one of its own. Returns the meeting that failed thereby.
     pub fn on_new_cluster(&mut self, cluster: ClusterId) -> Option<Target> {
         self.joining = None;
         self.admission.take_if(|admission| admission.cluster != cluster).map(|admission| admission.target)
     }
 
-    /// Ends the meetings with nodes that have become members, and the one by which this node has. Returns their targets. A node that was a
-    /// member before is still asked: the address in the registry may be another node's by now.
+    /// Ends the meetings with nodes that have become members, and the one by which this node has. Returns
+    /// their targets. A node that was a member before is still asked: the address in the registry may be
+    /// another node's by now.
     pub fn follow(&mut self, before: &Registry, registry: &Registry, me: NodeId) -> Vec<Target> {
         let has_joined = |t: &Target| {
             let mut joined = registry.nodes.values().filter(|node| !before.nodes.contains_key(&node.id));
@@ -203,8 +209,9 @@ impl Joining {
             return Verdict::Ignore;
         }
         match (request.may_join, i_may_join) {
-            // This node may be about to join another cluster, so it admits no node. The exception are two nodes that
-            // meet each other: the one with the higher id joins, and the one with the lower id admits it.
+            // This node may be about to join another cluster, so it admits no node. The exception are two
+            // nodes that meet each other: the one with the higher id joins, and the one with the lower id
+            // admits it.
             (true, true) if !self.meetings.is_empty() => {
                 let mutual = matches!(self.meetings.as_slice(), [only] if only.target == *sender);
                 if mutual && me < request.node.id { Verdict::Admit } else { Verdict::Ignore }
@@ -215,8 +222,8 @@ impl Joining {
         }
     }
 
-    /// The sender's cluster has admitted this node. Returns whether this node joins it: only if it asked with this
-    /// token, and only once.
+    /// The sender's cluster has admitted this node. Returns whether this node joins it: only if it asked with
+    /// this token, and only once.
     pub fn on_welcome(
         &mut self,
         now_ms: u64,
@@ -241,8 +248,8 @@ impl Joining {
         Some(self.meetings.remove(index).target)
     }
 
-    /// The node of the meeting with this token says that it is in this node's cluster, whose registry does not have it. The registry may be old:
-    /// the node is asked again.
+    /// The node of the meeting with this token says that it is in this node's cluster, whose registry does
+    /// not have it. The registry may be old: the node is asked again.
     pub fn note_unknown_member(&mut self, token: u64) {
         if let Some(meeting) = self.meetings.iter_mut().find(|meeting| meeting.token == token) {
             let why = "it says that it is in this node's cluster, whose registry does not have it. Does one of them run on a copy of the other's directory?";

@@ -1,18 +1,22 @@
-//! Decides whether this node may serve now. A master serves only while it has a lease. After a start, or after it was in a minority, a node
-//! serves only once its registry is as new as those of the voters. The full-coverage rule comes last.
+//! Decides whether this node may serve now. A master serves only while it has a lease. After a start, or
+//! after it was in a minority, a node serves only once its registry is as new as those of the voters. The
+//! full-coverage rule comes last.
 //!
-//! A master has a lease while a majority of the voters has answered pings that it sent less than a lease time (`durations.rs`) ago by its
-//! own clock. A voter that knows of an election grants the old master no more leases, and tells the metadata leader when it granted the last
-//! one. No member is promoted before a majority of the voters has granted nothing for an eighth longer than a lease time by *their* clocks,
-//! or the old master itself says that it has stopped. Any two majorities share a voter, so two masters never serve at once, as long as
-//! clocks' rates differ by less than an eighth. The clocks may show different times. While voters change, a promotion needs majorities of
-//! both sets, until no master relies on the former one.
+//! A master has a lease while a majority of the voters has answered pings that it sent less than a lease time
+//! (`durations.rs`) ago by its own clock. A voter that knows of an election grants the old master no more
+//! leases, and tells the metadata leader when it granted the last one. No member is promoted before a
+//! majority of the voters has granted nothing for an eighth longer than a lease time by *their* clocks, or
+//! the old master itself says that it has stopped. Any two majorities share a voter, so two masters never
+//! serve at once, as long as clocks' rates differ by less than an eighth. The clocks may show different
+//! times. While voters change, a promotion needs majorities of both sets, until no master relies on the
+//! former one.
 //!
-//! For the same reason it does not matter why an election began. When the voters take a living master for dead, its clients have to wait
-//! for a moment, but there is never a second master.
+//! For the same reason it does not matter why an election began. When the voters take a living master for
+//! dead, its clients have to wait for a moment, but there is never a second master.
 //!
-//! A change of voters interrupts no master. Leases that the former voters granted stay valid until they run out, and meanwhile the master
-//! asks the new voters. The former voters therefore count until all such leases have run out.
+//! A change of voters interrupts no master. Leases that the former voters granted stay valid until they run
+//! out, and meanwhile the master asks the new voters. The former voters therefore count until all such leases
+//! have run out.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -47,9 +51,10 @@ fn until_ms(detector: &Detector<'_>, table: &NodeTable) -> u64 {
     decisive.map_or(0, |sent_ms| sent_ms + detector.lease_ms())
 }
 
-/// Whether a voter with `registry` grants a lease to the sender of the header `asking`. It grants none to a master that is being replaced,
-/// nor to one that was replaced and does not know it yet. It also grants none to a replica that knows less about its shard than the voter:
-/// such a replica may next learn that it was made master, and only later that it has been replaced since.
+/// Whether a voter with `registry` grants a lease to the sender of the header `asking`. It grants none to a
+/// master that is being replaced, nor to one that was replaced and does not know it yet. It also grants none
+/// to a replica that knows less about its shard than the voter: such a replica may next learn that it was
+/// made master, and only later that it has been replaced since.
 pub fn may_grant(registry: &Registry, asking: &Header) -> bool {
     let Some((_, register)) = registry.shard_of(asking.sender) else { return false };
     let is_master = register.master == asking.sender;
@@ -63,7 +68,8 @@ pub fn may_grant(registry: &Registry, asking: &Header) -> bool {
     asking.epoch > register.epoch || (asking.epoch == register.epoch && asking.is_master == is_master)
 }
 
-/// What the metadata leader knows about the voters that withhold the lease of a master that is being replaced.
+/// What the metadata leader knows about the voters that withhold the lease of a master that is being
+/// replaced.
 #[derive(Clone, Debug, Default)]
 pub struct WithheldLeases {
     /// By shard: the election's epoch, and when each voter last granted a lease, by the leader's clock.
@@ -71,7 +77,8 @@ pub struct WithheldLeases {
 }
 
 impl WithheldLeases {
-    /// Notes that `voter` grants the shard's old master no more leases and granted the last one `idle_ms` ago.
+    /// Notes that `voter` grants the shard's old master no more leases and granted the last one `idle_ms`
+    /// ago.
     pub fn note(&mut self, shard: ShardId, epoch: Epoch, voter: NodeId, idle_ms: u64, now_ms: u64) {
         let (of, voters) = self.by_shard.entry(shard).or_default();
         if *of < epoch {
@@ -82,7 +89,8 @@ impl WithheldLeases {
         }
     }
 
-    /// From when on no master can hold the shard's lease under an epoch below `epoch`; `None` while too few voters withhold it.
+    /// From when on no master can hold the shard's lease under an epoch below `epoch`; `None` while too few
+    /// voters withhold it.
     pub fn expires_at_ms(&self, detector: &Detector<'_>, shard: ShardId, epoch: Epoch) -> Option<u64> {
         let (_, withholding) = self.by_shard.get(&shard).filter(|(of, _)| *of == epoch)?;
         let expires_at_ms = |voters: &BTreeSet<NodeId>| {
@@ -109,10 +117,11 @@ impl WithheldLeases {
     }
 }
 
-/// Ends a change of voters, in two steps. First, enough members have to know the new voters. Then the former ones grant nothing to a master
-/// that does not know them: either a majority of the former voters refuses it, or there is no such master. That is recorded in the registry,
-/// so that it stays known when these members fail. Then every lease that the former voters have granted has to run out. A master that learns
-/// of the change goes on with such a lease.
+/// Ends a change of voters, in two steps. First, enough members have to know the new voters. Then the former
+/// ones grant nothing to a master that does not know them: either a majority of the former voters refuses it,
+/// or there is no such master. That is recorded in the registry, so that it stays known when these members
+/// fail. Then every lease that the former voters have granted has to run out. A master that learns of the
+/// change goes on with such a lease.
 #[derive(Clone, Debug, Default)]
 pub struct VoterChange {
     /// Since when this node knows that the voters of this version are confirmed.
@@ -120,8 +129,9 @@ pub struct VoterChange {
 }
 
 impl VoterChange {
-    /// The next step, if it is time for it. The metadata leader has to ask repeatedly. `voting` are Raft's own voters. The former voters
-    /// count until Raft has followed, so that there are never more than two sets of voters.
+    /// The next step, if it is time for it. The metadata leader has to ask repeatedly. `voting` are Raft's
+    /// own voters. The former voters count until Raft has followed, so that there are never more than two
+    /// sets of voters.
     pub fn next_step(
         &mut self,
         detector: &Detector<'_>,
@@ -151,7 +161,8 @@ impl VoterChange {
     }
 }
 
-/// Whether this node may serve. `caught_up` says that its registry has been as new as the voters' since it was last in a minority.
+/// Whether this node may serve. `caught_up` says that its registry has been as new as the voters' since it
+/// was last in a minority.
 #[derive(Clone, Debug, Default)]
 pub struct Lease {
     caught_up: bool,
@@ -167,8 +178,8 @@ impl Lease {
         until_ms(detector, table).max(self.carried_until_ms)
     }
 
-    /// Keeps the lease from the former voters when the voters change. `detector` must have the registry from before the change, and no new
-    /// voter may have been asked yet.
+    /// Keeps the lease from the former voters when the voters change. `detector` must have the registry from
+    /// before the change, and no new voter may have been asked yet.
     pub fn carry(&mut self, detector: &Detector<'_>, table: &NodeTable) {
         self.carried_until_ms = self.until_ms(detector, table);
     }
@@ -216,8 +227,9 @@ impl Lease {
         failed.then_some(DownReason::SlotFailed)
     }
 
-    /// Whether this node has been the master of slots without a lease for as long as a lease lasts. Until then commands wait, because the
-    /// lease usually comes back after a moment in which this machine or the voters were busy.
+    /// Whether this node has been the master of slots without a lease for as long as a lease lasts. Until
+    /// then commands wait, because the lease usually comes back after a moment in which this machine or the
+    /// voters were busy.
     fn has_lapsed_for_long(&mut self, detector: &Detector<'_>, table: &NodeTable) -> bool {
         if !detector.registry.serves_slots(detector.me) {
             self.needed_since_ms = None;

@@ -1,70 +1,76 @@
 #![no_std]
-//! holdfast's cluster core: gossip, failure detection, the metadata state machine and promotion, written as plain state
-//! machines. It uses no socket, clock, file, task or random source: the caller passes the time and a random seed as
-//! arguments.
+//! holdfast's cluster core: gossip, failure detection, the metadata state machine and promotion, written as
+//! plain state machines. It uses no socket, clock, file, task or random source: the caller passes the time
+//! and a random seed as arguments.
 //!
 //! There are two state machines:
-//! * [`Registry::apply`] is the metadata group's state machine. Every node applies the same [`Change`]s in the order of
-//!   the group's log, so all nodes hold the same registry. The node that proposed a change gets its [`Outcome`].
-//! * [`Cluster::step`] is one node's part in the cluster. It watches the other nodes and returns what to propose and
-//!   which messages to send. It never changes the registry; the driver passes each new one to it.
+//! * [`Registry::apply`] is the metadata group's state machine. Every node applies the same [`Change`]s in
+//!   the order of the group's log, so all nodes hold the same registry. The node that proposed a change gets
+//!   its [`Outcome`].
+//! * [`Cluster::step`] is one node's part in the cluster. It watches the other nodes and returns what to
+//!   propose and which messages to send. It never changes the registry; the driver passes each new one to it.
 //!
-//! **Gossip suspects, the metadata group decides**: nothing in `step` changes which node owns or leads anything. Only a
-//! committed change does.
+//! **Gossip suspects, the metadata group decides**: nothing in `step` changes which node owns or leads
+//! anything. Only a committed change does.
 //!
 //! # The driver's duties
 //!
-//! The driver (the bus thread) owns the sockets and the clock and decides nothing. Around one [`Cluster`] it does this:
-//! 1. Start: call `Cluster::new(me, myself, settings, registry, seed)` with the registry from the metadata log, then
-//!    feed a `Tick`. On a fresh data directory, first let the node's own single-voter metadata group commit
-//!    [`Change::Found`].
-//! 2. Feed `Tick` every 100 ms, [`Input::Received`] for each gossip message, [`Input::Registry`] whenever the metadata
-//!    state machine has applied something, and [`Input::Leader`] when Raft's leader changes. Feed the
-//!    [`Input::Log`] of this node's log every 100 ms, and at once after a fence or role was carried out. Feed
-//!    [`Input::HoldsKeys`] when it changes, and [`Input::OwnRecord`] when this node learns its own address (the local
-//!    address of a bus connection will do). `now_ms` is a monotonic clock that starts well above 0 (0 means "never" in
-//!    [`Liveness`]).
-//! 3. Act on [`Outputs`] field by field: publish the view, carry out the events, propose, send, answer. A message to a
-//!    node goes to the address that the registry has for it; a message that cannot be sent is dropped. Changes are
-//!    proposed through the metadata leader (forwarded if that is another node); a refusal is only logged at debug level.
-//! 4. Commands that are a plain change (ADDSLOTS, REPLICATE, FORGET …) do not pass through `step`: propose the change
-//!    and answer with its [`Outcome`]. The display text of a [`Refusal`] is the text of the error reply. MEET and
-//!    FAILOVER are inputs of `step`. RESET: propose [`Change::LeaveCluster`] (when the node is not alone), then found a new
-//!    cluster as on a fresh data directory.
+//! The driver (the bus thread) owns the sockets and the clock and decides nothing. Around one [`Cluster`] it
+//! does this:
+//! 1. Start: call `Cluster::new(me, myself, settings, registry, seed)` with the registry from the metadata
+//!    log, then feed a `Tick`. On a fresh data directory, first let the node's own single-voter metadata
+//!    group commit [`Change::Found`].
+//! 2. Feed `Tick` every 100 ms, [`Input::Received`] for each gossip message, [`Input::Registry`] whenever the
+//!    metadata state machine has applied something, and [`Input::Leader`] when Raft's leader changes. Feed
+//!    the [`Input::Log`] of this node's log every 100 ms, and at once after a fence or role was carried out.
+//!    Feed [`Input::HoldsKeys`] when it changes, and [`Input::OwnRecord`] when this node learns its own
+//!    address (the local address of a bus connection will do). `now_ms` is a monotonic clock that starts well
+//!    above 0 (0 means "never" in [`Liveness`]).
+//! 3. Act on [`Outputs`] field by field: publish the view, carry out the events, propose, send, answer. A
+//!    message to a node goes to the address that the registry has for it; a message that cannot be sent is
+//!    dropped. Changes are proposed through the metadata leader (forwarded if that is another node); a
+//!    refusal is only logged at debug level.
+//! 4. Commands that are a plain change (ADDSLOTS, REPLICATE, FORGET …) do not pass through `step`: propose
+//!    the change and answer with its [`Outcome`]. The display text of a [`Refusal`] is the text of the error
+//!    reply. MEET and FAILOVER are inputs of `step`. RESET: propose [`Change::LeaveCluster`] (when the node
+//!    is not alone), then found a new cluster as on a fresh data directory.
 //!
 //! # Raft's membership
 //!
-//! [`Registry::voters`] says which nodes should vote, and the metadata leader's core keeps them spread over the
-//! machines and passes votes on from nodes that cannot vote any more. In a large cluster it also chooses [`Registry::standbys`], and only voters and standbys are in the group.
-//! Raft's own membership follows: whenever an applied registry differs from it, the leader's adapter makes every node of
+//! [`Registry::voters`] says which nodes should vote, and the metadata leader's core keeps them spread over
+//! the machines and passes votes on from nodes that cannot vote any more. In a large cluster it also chooses
+//! [`Registry::standbys`], and only voters and standbys are in the group. Raft's own membership follows:
+//! whenever an applied registry differs from it, the leader's adapter makes every node of
 //! [`Registry::is_in_group`] at least a learner. It changes Raft's voters to those of the registry as soon as
 //! [`Registry::group_may_follow`]. Nothing in this crate looks at Raft's membership.
 //!
 //! # A failover, step by step
 //!
-//! 1. A voter's pings go unanswered for the node timeout. The voter reports [`Event::Suspected`] and tells the other
-//!    voters at once.
+//! 1. A voter's pings go unanswered for the node timeout. The voter reports [`Event::Suspected`] and tells
+//!    the other voters at once.
 //! 2. A majority of voters suspects the node: [`Event::Failed`], which the voters broadcast.
 //! 3. The metadata leader's core proposes [`Change::BeginElection`].
-//! 4. Once that is committed, every member of the shard gets [`Event::Fence`]. Its driver stops taking frames of the old
-//!    epoch and feeds `LogReport` with `fence` at the new one. Gossip carries these positions to the leader.
-//! 5. When all living members have answered, or after a time limit, the leader proposes [`Change::Promote`] of the
-//!    freshest member. It waits until the old master can no longer serve ([`lease`]).
+//! 4. Once that is committed, every member of the shard gets [`Event::Fence`]. Its driver stops taking frames
+//!    of the old epoch and feeds `LogReport` with `fence` at the new one. Gossip carries these positions to
+//!    the leader.
+//! 5. When all living members have answered, or after a time limit, the leader proposes [`Change::Promote`]
+//!    of the freshest member. It waits until the old master can no longer serve ([`lease`]).
 //! 6. Once that is committed, every member of the shard gets [`Event::Role`].
 //!
-//! Everything needed to go on is in the registry and in the positions that members repeat with each message, so a new
-//! metadata leader can finish a failover that another one began.
+//! Everything needed to go on is in the registry and in the positions that members repeat with each message,
+//! so a new metadata leader can finish a failover that another one began.
 //!
 //! # A planned failover
 //!
 //! 1. [`Input::Failover`] on the replica leads to [`Change::BeginHandover`].
-//! 2. The master gets [`Event::PauseWrites`], answers with [`Input::WritesPaused`] and tells the replica where its log
-//!    ends.
-//! 3. When the replica has applied the log up to that end, as its `LogReport` show, it proposes [`Change::Promote`].
+//! 2. The master gets [`Event::PauseWrites`], answers with [`Input::WritesPaused`] and tells the replica
+//!    where its log ends.
+//! 3. When the replica has applied the log up to that end, as its `LogReport` show, it proposes
+//!    [`Change::Promote`].
 //! 4. Both get [`Event::Role`], and the old master gets [`Event::ResumeWrites`].
 //!
-//! When this takes too long, [`Change::AbortHandover`] and the promotion compete for one register, and writes resume
-//! only after the abort was committed.
+//! When this takes too long, [`Change::AbortHandover`] and the promotion compete for one register, and writes
+//! resume only after the abort was committed.
 //!
 //! # Not here
 //!

@@ -1,5 +1,6 @@
-//! The messages that nodes exchange over the gossip connections, as plain data. `replication/src/wire` encodes them. Times
-//! are ages in milliseconds, never clock readings, so that the nodes' clocks need not agree.
+//! The messages that nodes exchange over the gossip connections, as plain data. `replication/src/wire`
+//! encodes them. Times are ages in milliseconds, never clock readings, so that the nodes' clocks need not
+//! agree.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -8,14 +9,14 @@ use holdfast_ids::{ClusterId, Epoch, Incarnation, LogPoint, Lsn, NodeId, ShardId
 
 use crate::change::NodeRecord;
 
-/// Where a node's log of its shard stands. The driver reports this node's positions; other nodes' positions come with every
-/// message.
+/// Where a node's log of its shard stands. The driver reports this node's positions; other nodes' positions
+/// come with every message.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct LogReport {
     /// The shard whose log this is. Positions are ignored when the registry has the node in another shard.
     pub shard: ShardId,
-    /// The node refuses frames of epochs below this one. So the fence tells whether positions were reported before or after
-    /// an election began.
+    /// The node refuses frames of epochs below this one. So the fence tells whether positions were reported
+    /// before or after an election began.
     pub fence: Epoch,
     /// The log's end as handed to the kernel, and the epoch of its last record.
     pub written: LogPoint,
@@ -23,22 +24,23 @@ pub struct LogReport {
     pub durable_lsn: Lsn,
     /// The end of what has been applied, which is what readers see.
     pub applied_lsn: Lsn,
-    /// The log and the images together hold the shard's whole data: no full copy is half done. A node without the whole
-    /// data is never promoted.
+    /// The log and the images together hold the shard's whole data: no full copy is half done. A node without
+    /// the whole data is never promoted.
     pub whole: bool,
-    /// The log is sure to have everything that this node ever acknowledged: it lost no tail in a restart, and was not
-    /// thrown away to be copied anew. Otherwise it may lack acknowledged writes.
+    /// The log is sure to have everything that this node ever acknowledged: it lost no tail in a restart, and
+    /// was not thrown away to be copied anew. Otherwise it may lack acknowledged writes.
     pub trusted: bool,
-    /// On a replica: how long its log stream from the master has been down. 0 while it is up, and on a master.
+    /// On a replica: how long its log stream from the master has been down. 0 while it is up, and on a
+    /// master.
     pub stream_down_ms: u64,
-    /// The node could lead: its log accepts records, no thread that serves clients hangs, and most voters answer it. Otherwise it wins no
-    /// election.
+    /// The node could lead: its log accepts records, no thread that serves clients hangs, and most voters
+    /// answer it. Otherwise it wins no election.
     pub can_write: bool,
 }
 
 impl LogReport {
-    /// How fresh this member's data are, for comparisons: where its log ends, and among equals how much of the log it has applied. A member that
-    /// has applied more can lead sooner.
+    /// How fresh this member's data are, for comparisons: where its log ends, and among equals how much of
+    /// the log it has applied. A member that has applied more can lead sooner.
     pub fn freshness(&self) -> (LogPoint, Lsn) {
         // What is applied may be ahead of what is written.
         (self.written, self.applied_lsn.min(self.written.lsn))
@@ -79,8 +81,8 @@ pub struct Header {
     pub positions: Option<LogReport>,
     /// On a ping: a token that the answer carries back. Only the ping's sender can interpret it.
     pub ping_token: u64,
-    /// On a pong: the token of the answered ping, when the sender grants the receiver a lease. The lease counts from when
-    /// that ping was sent ([`crate::lease`]).
+    /// On a pong: the token of the answered ping, when the sender grants the receiver a lease. The lease
+    /// counts from when that ping was sent ([`crate::lease`]).
     pub grants: Option<u64>,
 }
 
@@ -104,7 +106,8 @@ pub struct JoinRequest {
     pub epoch: Epoch,
     /// Its slots.
     pub claims: Vec<SlotRange>,
-    /// The sender is its cluster's only node and holds no keys, so it can give up its cluster and join another one.
+    /// The sender is its cluster's only node and holds no keys, so it can give up its cluster and join
+    /// another one.
     pub may_join: bool,
     /// Identifies this meeting. The answer carries it back.
     pub token: u64,
@@ -122,8 +125,8 @@ pub enum Body {
         /// The node.
         node: NodeId,
     },
-    /// CLUSTER MEET: proposes to form one cluster. The sender joins the receiver's cluster if it can; otherwise it asks the
-    /// receiver to join its own.
+    /// CLUSTER MEET: proposes to form one cluster. The sender joins the receiver's cluster if it can;
+    /// otherwise it asks the receiver to join its own.
     Meet(JoinRequest),
     /// The receiver is now a member of the sender's cluster.
     Welcome {
@@ -159,7 +162,8 @@ pub enum Body {
     },
     /// Where the sender is, and where it has found members that the registry has at other addresses.
     Addresses(Vec<Whereabouts>),
-    /// During an election a voter passes on the newest header of a member that the metadata leader does not hear.
+    /// During an election a voter passes on the newest header of a member that the metadata leader does not
+    /// hear.
     PassedOn(Header),
 }
 

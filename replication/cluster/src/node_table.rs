@@ -1,5 +1,5 @@
-//! What this node knows about each other member: when it was last heard and what it last reported. The failure detector and gossip
-//! decide by these data; the table itself decides nothing.
+//! What this node knows about each other member: when it was last heard and what it last reported. The
+//! failure detector and gossip decide by these data; the table itself decides nothing.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -21,7 +21,8 @@ pub struct Peer {
     pub last_ping_ms: u64,
     /// When the driver was last told to replace the connection to it.
     pub reconnect_ms: u64,
-    /// When the last answered ping was sent. The member received that ping, so it was alive at this time or later.
+    /// When the last answered ping was sent. The member received that ping, so it was alive at this time or
+    /// later.
     pub answered_ms: Option<u64>,
     /// When the latest ping was sent whose answer grants this node a lease. The lease counts from this time.
     pub lease_since_ms: Option<u64>,
@@ -33,7 +34,8 @@ pub struct Peer {
     pub heard_ms: Option<u64>,
     /// When a voter last passed on one of its headers. Only the metadata leader gets these.
     pub passed_on_ms: Option<u64>,
-    /// The latest sign of life, from the member itself or reported by others. It postpones the next ping and proves nothing.
+    /// The latest sign of life, from the member itself or reported by others. It postpones the next ping and
+    /// proves nothing.
     pub sign_of_life_ms: u64,
     /// Since when this node suspects it (PFAIL).
     pub suspected_ms: Option<u64>,
@@ -41,7 +43,8 @@ pub struct Peer {
     pub refused_ms: Option<u64>,
     /// Since when it counts as failed (FAIL).
     pub failed_ms: Option<u64>,
-    /// Voters that suspect it, with the time of their latest report. Some may have expired: the detector counts those that are valid.
+    /// Voters that suspect it, with the time of their latest report. Some may have expired: the detector
+    /// counts those that are valid.
     pub reports: BTreeMap<NodeId, u64>,
     /// It votes in the metadata group.
     pub votes: bool,
@@ -49,10 +52,11 @@ pub struct Peer {
     pub connected: bool,
     /// The header of its last message; `None` before the first one.
     pub header: Option<Header>,
-    /// Where its log ended before it started again, while the log has not reached that point since. So its directory is of an earlier moment, or a
-    /// power cut took the log's end.
+    /// Where its log ended before it started again, while the log has not reached that point since. So its
+    /// directory is of an earlier moment, or a power cut took the log's end.
     pub lacks: Option<(ShardId, LogPoint)>,
-    /// As `lacks`, of what was on its disk. No power cut takes that, so its directory is of an earlier moment.
+    /// As `lacks`, of what was on its disk. No power cut takes that, so its directory is of an earlier
+    /// moment.
     pub lacks_synced: Option<(ShardId, LogPoint)>,
 }
 
@@ -112,14 +116,15 @@ impl Peer {
         self.suspected_ms.or(self.failed_ms).is_some()
     }
 
-    /// Whether it has failed and has answered nothing for the node timeout. A member that failed only a moment ago, because its process
-    /// ended, may be back or replaced soon.
+    /// Whether it has failed and has answered nothing for the node timeout. A member that failed only a
+    /// moment ago, because its process ended, may be back or replaced soon.
     pub fn is_lost(&self, now_ms: u64, timeout_ms: u64) -> bool {
         self.health() == Health::Failed && !self.answered_within(now_ms, timeout_ms)
     }
 
-    /// Whether it may have a vote in the metadata group. A node that has none yet must answer. A voter keeps its vote until it says that it
-    /// cannot vote any more, a majority agrees that its process has ended, or it is lost.
+    /// Whether it may have a vote in the metadata group. A node that has none yet must answer. A voter keeps
+    /// its vote until it says that it cannot vote any more, a majority agrees that its process has ended, or
+    /// it is lost.
     pub fn can_vote(&self, now_ms: u64, timeout_ms: u64) -> bool {
         let says_so = self.header.as_ref().is_none_or(|header| header.can_vote);
         let has_ended = self.failed_ms.is_some() && self.refused_ms.is_some();
@@ -137,7 +142,8 @@ impl Peer {
         self.heard_ms.is_some_and(|heard| now_ms.saturating_sub(heard) <= within_ms)
     }
 
-    /// Whether it was heard within the last `within_ms`, and its host has refused no connection since it last answered.
+    /// Whether it was heard within the last `within_ms`, and its host has refused no connection since it last
+    /// answered.
     pub fn runs(&self, now_ms: u64, within_ms: u64) -> bool {
         self.heard_within(now_ms, within_ms) && self.refused_ms.is_none()
     }
@@ -153,11 +159,13 @@ impl Peer {
 pub struct NodeTable {
     /// The members' ids, ascending.
     ids: Vec<NodeId>,
-    /// The first bytes of each id in `ids`. Gossip looks up many ids, and this small part of the table stays in the CPU cache.
+    /// The first bytes of each id in `ids`. Gossip looks up many ids, and this small part of the table stays
+    /// in the CPU cache.
     prefixes: Vec<u64>,
     /// The entries, in the order of `ids`.
     peers: Vec<Peer>,
-    /// Indexes of the members that were suspected or failed at the last [`NodeTable::update_unhealthy`]. Some may have recovered since.
+    /// Indexes of the members that were suspected or failed at the last [`NodeTable::update_unhealthy`]. Some
+    /// may have recovered since.
     unhealthy: Vec<usize>,
     i_vote: bool,
 }
@@ -184,7 +192,8 @@ impl NodeTable {
         self.i_vote
     }
 
-    /// Updates the list of suspected and failed members. To be called after a member became suspected or failed.
+    /// Updates the list of suspected and failed members. To be called after a member became suspected or
+    /// failed.
     pub fn update_unhealthy(&mut self) {
         let indexes = self.peers.iter().enumerate().filter(|(_, peer)| peer.is_unhealthy());
         self.unhealthy = indexes.map(|(index, _)| index).collect();
@@ -243,8 +252,8 @@ impl NodeTable {
         &self.ids
     }
 
-    /// Records a message from the header's sender. The header replaces the previous one as a whole, including fields that are no
-    /// longer set.
+    /// Records a message from the header's sender. The header replaces the previous one as a whole, including
+    /// fields that are no longer set.
     pub fn record_message(&mut self, header: &Header, now_ms: u64) {
         let Some(peer) = self.get_mut(header.sender) else { return };
         peer.heard_ms = Some(now_ms);
@@ -252,7 +261,8 @@ impl NodeTable {
         peer.take_header(header);
     }
 
-    /// Records a header that a voter has passed on. It is no sign that this node and the header's sender reach each other.
+    /// Records a header that a voter has passed on. It is no sign that this node and the header's sender
+    /// reach each other.
     pub fn record_passed_on(&mut self, header: &Header, now_ms: u64) {
         let Some(peer) = self.get_mut(header.sender) else { return };
         peer.passed_on_ms = Some(now_ms);

@@ -1,5 +1,6 @@
-//! Elections: which members may win, which one is the freshest, and when enough members have answered. Pure: what is known about the members
-//! goes in, a decision comes out. The member with the highest (epoch, LSN) reported after the fence wins, never merely the one that answered first.
+//! Elections: which members may win, which one is the freshest, and when enough members have answered. Pure:
+//! what is known about the members goes in, a decision comes out. The member with the highest (epoch, LSN)
+//! reported after the fence wins, never merely the one that answered first.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -65,8 +66,8 @@ pub struct MemberState {
     pub node: NodeId,
     /// Its health as the leader sees it.
     pub health: Health,
-    /// It was heard within the node timeout, and its host has refused no connection since it last answered. A voter may have heard it in the
-    /// leader's place.
+    /// It was heard within the node timeout, and its host has refused no connection since it last answered. A
+    /// voter may have heard it in the leader's place.
     pub heard: bool,
     /// `cluster-replica-no-failover yes`.
     pub no_failover: bool,
@@ -81,9 +82,11 @@ pub enum Decision {
     Wait,
     /// Promote this member.
     Promote(NodeId),
-    /// Promote this member, which may lack acknowledged writes (`unclean-failover yes`, or an operator has accepted that).
+    /// Promote this member, which may lack acknowledged writes (`unclean-failover yes`, or an operator has
+    /// accepted that).
     PromoteUnclean(NodeId),
-    /// The candidate of a forced election does not answer or may not win: begin a new election, open to all members.
+    /// The candidate of a forced election does not answer or may not win: begin a new election, open to all
+    /// members.
     Reopen,
 }
 
@@ -118,15 +121,17 @@ impl Election<'_> {
         }
     }
 
-    /// Whether the winner has its whole log on its disk. That is needed when it will be alone in the in-sync set: after a power cut no
-    /// other member could restore what it lost. Members sync their logs when an election fences them.
+    /// Whether the winner has its whole log on its disk. That is needed when it will be alone in the in-sync
+    /// set: after a power cut no other member could restore what it lost. Members sync their logs when an
+    /// election fences them.
     fn winner_is_durable(&self, members: &[MemberState], winner: NodeId) -> bool {
         let positions = members.iter().find(|s| s.node == winner).and_then(|s| s.positions);
         positions.is_some_and(|positions| positions.durable_lsn >= positions.written.lsn)
     }
 
-    /// Whether no node but the winner serves from now on. That is so when the old master's lease has run out, when the old master has
-    /// reported the election's fence (it raises its fence after it has stopped serving), or when it is the winner itself.
+    /// Whether no node but the winner serves from now on. That is so when the old master's lease has run out,
+    /// when the old master has reported the election's fence (it raises its fence after it has stopped
+    /// serving), or when it is the winner itself.
     fn only_winner_serves(&self, members: &[MemberState], winner: NodeId) -> bool {
         let master = self.register.master;
         let knows = |s: &MemberState| s.node == master && self.reported(s).is_some();
@@ -137,7 +142,8 @@ impl Election<'_> {
         if let Some(candidate) = self.candidate {
             return self.decide_forced(members, candidate);
         }
-        // A suspected member may be back in a moment and may be the freshest. Only failed members are not waited for.
+        // A suspected member may be back in a moment and may be the freshest. Only failed members are not
+        // waited for.
         let all_answered =
             members.iter().filter(|s| s.health != Health::Failed).all(|s| self.answer(s).is_some());
         if !all_answered && self.watched_ms < rules.collect_ms_max() {
@@ -170,9 +176,10 @@ impl Election<'_> {
         }
     }
 
-    /// Whether the freshest in-sync member that has answered has every acknowledged write that is left. If the log of one of them is
-    /// trusted, it has all of these writes, and the election does not wait for failed members. Otherwise each member may have lost the end of
-    /// its log, and the election waits for all of them.
+    /// Whether the freshest in-sync member that has answered has every acknowledged write that is left. If
+    /// the log of one of them is trusted, it has all of these writes, and the election does not wait for
+    /// failed members. Otherwise each member may have lost the end of its log, and the election waits for all
+    /// of them.
     fn has_every_write(&self, members: &[MemberState]) -> bool {
         let is_trusted = |s: &MemberState| self.answer(s).is_some_and(|at| at.trusted);
         self.all_in_sync(members, |s| self.answer(s).is_some())
@@ -180,9 +187,10 @@ impl Election<'_> {
                 && self.all_in_sync(members, |s| s.health == Health::Failed || self.reported(s).is_some())
     }
 
-    /// The in-sync member that has more of the log than all that may lead. It wins although it must not lead (`cluster-replica-no-failover`):
-    /// without it, acknowledged writes would be lost. `None` while those that may lead are only away, because then the shard waits for them:
-    /// at least one has to be back and have lost something.
+    /// The in-sync member that has more of the log than all that may lead. It wins although it must not lead
+    /// (`cluster-replica-no-failover`): without it, acknowledged writes would be lost. `None` while those
+    /// that may lead are only away, because then the shard waits for them: at least one has to be back and
+    /// have lost something.
     fn only_holder_of_writes(
         &self,
         members: &[MemberState],
@@ -215,8 +223,8 @@ impl Election<'_> {
         of.iter().min_by_key(rank).map(|(winner, _)| winner.node)
     }
 
-    /// Whether the whole in-sync set is lost: each member has failed, or has reported that its data or the end of its log are gone. A
-    /// member that is only late, or that may not lead, is not lost.
+    /// Whether the whole in-sync set is lost: each member has failed, or has reported that its data or the
+    /// end of its log are gone. A member that is only late, or that may not lead, is not lost.
     fn in_sync_set_is_lost(&self, members: &[MemberState]) -> bool {
         self.all_in_sync(members, |s| self.is_lost(s))
     }
@@ -248,13 +256,14 @@ impl Election<'_> {
         }
     }
 
-    /// What the member has reported about this shard's log after the fence. That is newer than the election, so an older suspicion or FAIL of
-    /// the member does not matter.
+    /// What the member has reported about this shard's log after the fence. That is newer than the election,
+    /// so an older suspicion or FAIL of the member does not matter.
     fn reported(&self, member: &MemberState) -> Option<LogReport> {
         member.positions.filter(|at| member.heard && at.shard == self.shard && at.fence >= self.epoch)
     }
 
-    /// The member's positions if they count as an answer: it has the whole data and a log that accepts records.
+    /// The member's positions if they count as an answer: it has the whole data and a log that accepts
+    /// records.
     fn answer(&self, member: &MemberState) -> Option<LogReport> {
         self.reported(member).filter(|positions| positions.whole && positions.can_write)
     }
@@ -269,8 +278,8 @@ impl Election<'_> {
         member.no_failover && member.node != self.register.master
     }
 
-    /// Whether promoting this member breaks no promise of `write-ack`. Under `in-sync` only members of the set are sure to have every
-    /// acknowledged write.
+    /// Whether promoting this member breaks no promise of `write-ack`. Under `in-sync` only members of the
+    /// set are sure to have every acknowledged write.
     fn keeps_write_ack(&self, node: NodeId) -> bool {
         self.register.write_ack == WriteAck::Local || self.register.in_sync.contains(&node)
     }

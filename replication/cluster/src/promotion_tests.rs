@@ -1,5 +1,5 @@
-//! Elections with every relevant combination of who answered, how fresh the logs are, and how long streams were
-//! down.
+//! Elections with every relevant combination of who answered, how fresh the logs are, and how long streams
+//! were down.
 
 use std::collections::BTreeSet;
 use std::vec;

@@ -1,4 +1,5 @@
-//! A small random number generator (splitmix64). The driver gives the seed, so that a run can be replayed from it.
+//! A small random number generator (splitmix64). The driver gives the seed, so that a run can be replayed
+//! from it.
 
 /// A random number generator.
 #[derive(Clone, Debug)]

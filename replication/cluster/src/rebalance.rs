@@ -1,11 +1,12 @@
-//! `cluster-rebalance-masters`: when a machine is back and its nodes are in sync, masters move until they are spread evenly over
-//! the machines again (`cluster-zone`, by default the address). Pure; the metadata leader proposes the result, and the handover
-//! is the one of CLUSTER FAILOVER. No data is copied: each shard stays on the machines that it is on.
+//! `cluster-rebalance-masters`: when a machine is back and its nodes are in sync, masters move until they are
+//! spread evenly over the machines again (`cluster-zone`, by default the address). Pure; the metadata leader
+//! proposes the result, and the handover is the one of CLUSTER FAILOVER. No data is copied: each shard stays
+//! on the machines that it is on.
 //!
-//! Masters never move back and forth. Each handover brings a master from a machine to one with at least two fewer, or makes room
-//! for that on the way. No handover begins before the whole cluster has been well and unchanged for a while. After a failed one it
-//! must be so for twice as long, and also when a new master fails soon: on a machine that comes and goes, each failure costs its clients
-//! a failover.
+//! Masters never move back and forth. Each handover brings a master from a machine to one with at least two
+//! fewer, or makes room for that on the way. No handover begins before the whole cluster has been well and
+//! unchanged for a while. After a failed one it must be so for twice as long, and also when a new master
+//! fails soon: on a machine that comes and goes, each failure costs its clients a failover.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -45,7 +46,8 @@ pub struct Move {
 }
 
 impl Rebalance {
-    /// The handover to propose now, if any. `is_healthy` tells whether a node is healthy and under no suspicion.
+    /// The handover to propose now, if any. `is_healthy` tells whether a node is healthy and under no
+    /// suspicion.
     pub fn step(
         &mut self,
         registry: &Registry,
@@ -101,7 +103,8 @@ impl Rebalance {
     }
 }
 
-/// Whether masters or slots may move: all nodes are well, all replicas are in sync, and no election or handover is under way.
+/// Whether masters or slots may move: all nodes are well, all replicas are in sync, and no election or
+/// handover is under way.
 pub fn may_move(registry: &Registry, is_healthy: impl Fn(NodeId) -> bool) -> bool {
     registry.nodes.values().all(|node| !node.zone.0.is_empty() && is_healthy(node.id))
         && registry.shards.values().all(|register| {
@@ -111,9 +114,9 @@ pub fn may_move(registry: &Registry, is_healthy: impl Fn(NodeId) -> bool) -> boo
 
 /// The next handover on the way to an even spread; `None` when no handover makes the spread more even.
 ///
-/// Two machines are connected when one has the master of a shard and the other has a replica of it. The search finds the
-/// shortest path from a machine to one with at least two masters fewer. The last step of that path is done first, so that no
-/// machine gets more masters than it has to hold.
+/// Two machines are connected when one has the master of a shard and the other has a replica of it. The
+/// search finds the shortest path from a machine to one with at least two masters fewer. The last step of
+/// that path is done first, so that no machine gets more masters than it has to hold.
 pub fn next_move(registry: &Registry) -> Option<Move> {
     let zone_of = |node: NodeId| registry.nodes.get(&node).map(|record| &record.zone);
     let mut masters: BTreeMap<&Zone, usize> = registry.nodes.values().map(|node| (&node.zone, 0)).collect();
@@ -139,8 +142,8 @@ struct Path {
     last: Move,
 }
 
-/// The shortest path from the machine `from`, which has `count` masters, to a machine with at least two fewer. Among the nearest
-/// of those it leads to the one with the fewest masters.
+/// The shortest path from the machine `from`, which has `count` masters, to a machine with at least two
+/// fewer. Among the nearest of those it leads to the one with the fewest masters.
 fn shortest_path(
     from: &Zone,
     count: usize,

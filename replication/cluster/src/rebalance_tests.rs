@@ -46,7 +46,8 @@ fn masters_by_zone(registry: &Registry) -> BTreeMap<&str, usize> {
     counts
 }
 
-/// Three machines, each with one master and a replica of another one: nodes 1 and 6 on a, 2 and 4 on b, 3 and 5 on c.
+/// Three machines, each with one master and a replica of another one: nodes 1 and 6 on a, 2 and 4 on b, 3 and
+/// 5 on c.
 fn three_machines() -> Registry {
     spread(3, &["a", "b", "c", "b", "c", "a"])
 }
@@ -73,8 +74,8 @@ fn the_returned_machine_gets_its_master_back() {
 
 #[test]
 fn a_master_moves_on_to_make_room_when_no_direct_handover_is_possible() {
-    // Two masters on a, one on b, none on c. The replicas of both of a's shards are on b, and that of b's shard is on
-    // c.
+    // Two masters on a, one on b, none on c. The replicas of both of a's shards are on b, and that of b's
+    // shard is on c.
     let mut registry = spread(3, &["a", "a", "b", "b", "b", "c"]);
     assert_eq!(masters_by_zone(&registry), BTreeMap::from([("a", 2), ("b", 1), ("c", 0)]));
     assert_eq!(next_move(&registry), Some(Move { shard: shard_id(3), to: node_id(6) }));
@@ -217,8 +218,8 @@ fn switch(w: &mut World, on: bool) {
     }
 }
 
-/// Machine a (nodes 1 and 6) fails and comes back. Then its nodes are proposed for the in-sync sets, as the masters'
-/// drivers would do.
+/// Machine a (nodes 1 and 6) fails and comes back. Then its nodes are proposed for the in-sync sets, as the
+/// masters' drivers would do.
 fn lose_and_regain_machine_a(w: &mut World) {
     w.run(1000);
     w.kill(1);

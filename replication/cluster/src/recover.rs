@@ -1,10 +1,11 @@
-//! Disaster recovery (`holdfast cluster recover`): makes a new registry when a majority of the voters is gone for good and an
-//! operator says which nodes are left. Pure; the caller works offline and has the registry of one survivor only.
+//! Disaster recovery (`holdfast cluster recover`): makes a new registry when a majority of the voters is gone
+//! for good and an operator says which nodes are left. Pure; the caller works offline and has the registry of
+//! one survivor only.
 //!
-//! The result cannot be as safe as a majority's decision, because it is unknown what the lost nodes decided later and what they
-//! acknowledged without a survivor. The survivors become a cluster with a new id, so that a lost node that returns is a stranger.
-//! Every shard gets an epoch that the lost nodes cannot have reached. Each shard is led by a member that has every acknowledged
-//! write, as far as is known and if one is left.
+//! The result cannot be as safe as a majority's decision, because it is unknown what the lost nodes decided
+//! later and what they acknowledged without a survivor. The survivors become a cluster with a new id, so that
+//! a lost node that returns is a stranger. Every shard gets an epoch that the lost nodes cannot have reached.
+//! Each shard is led by a member that has every acknowledged write, as far as is known and if one is left.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -15,8 +16,8 @@ use crate::registry::Registry;
 use crate::shard_register::ShardRegister;
 use crate::voters::desired_standbys;
 
-/// By how much epochs and the registry's version jump, because the lost nodes may have gone on counting after the survivor last
-/// heard from them.
+/// By how much epochs and the registry's version jump, because the lost nodes may have gone on counting after
+/// the survivor last heard from them.
 pub const EPOCH_LEAP: u64 = 1 << 20;
 
 /// What happens to a shard.
@@ -27,15 +28,16 @@ pub enum ShardOutcome {
         /// The master.
         master: NodeId,
     },
-    /// A replica from the in-sync set takes over. It has every acknowledged write, unless the lost nodes dropped it from the set
-    /// later.
+    /// A replica from the in-sync set takes over. It has every acknowledged write, unless the lost nodes
+    /// dropped it from the set later.
     TakenOver {
         /// The lost master.
         from: NodeId,
         /// The new master.
         by: NodeId,
     },
-    /// Only replicas outside the in-sync set are left. Writes that were acknowledged since they were dropped are lost.
+    /// Only replicas outside the in-sync set are left. Writes that were acknowledged since they were dropped
+    /// are lost.
     TakenOverOutOfSync {
         /// The lost master.
         from: NodeId,
@@ -62,14 +64,15 @@ pub struct RecoveredShard {
 /// The result of [`recover`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovered {
-    /// The registry that the new metadata group begins with. Its only voter is `me`; the new group chooses more voters itself.
+    /// The registry that the new metadata group begins with. Its only voter is `me`; the new group chooses
+    /// more voters itself.
     pub registry: Registry,
     /// All shards of the old registry.
     pub shards: Vec<RecoveredShard>,
 }
 
-/// Makes a registry of the nodes in `kept` from the registry `known`, with `cluster` as the new id. `me` is the survivor that
-/// begins the new metadata group.
+/// Makes a registry of the nodes in `kept` from the registry `known`, with `cluster` as the new id. `me` is
+/// the survivor that begins the new metadata group.
 ///
 /// # Panics
 /// When `kept` lacks `me`, or has a node that `known` does not have.
@@ -130,7 +133,8 @@ fn outcome_of(register: &ShardRegister, left: &BTreeSet<NodeId>, me: NodeId) -> 
     }
 }
 
-/// The shard's new register. An election or handover under way is cancelled: the new epoch is above the one reserved for it.
+/// The shard's new register. An election or handover under way is cancelled: the new epoch is above the one
+/// reserved for it.
 fn register_after(
     register: &ShardRegister,
     master: NodeId,

@@ -1,6 +1,6 @@
-//! The metadata state machine: the members, the owners of slots, every shard's register, and the voters. `apply` is deterministic and
-//! uses no clock, so that all nodes that applied the same changes hold equal registries. It alone decides whether a change takes
-//! effect; openraft only puts the changes in one order.
+//! The metadata state machine: the members, the owners of slots, every shard's register, and the voters.
+//! `apply` is deterministic and uses no clock, so that all nodes that applied the same changes hold equal
+//! registries. It alone decides whether a change takes effect; openraft only puts the changes in one order.
 
 /// Changes of the members.
 mod members;
@@ -25,7 +25,8 @@ const FIRST_RULES: u32 = 1;
 /// The newest rules that this build knows.
 pub const NEWEST_RULES: u32 = FIRST_RULES;
 
-/// The state that all nodes agree on. All fields are plain data; the code that stores or sends the registry converts them.
+/// The state that all nodes agree on. All fields are plain data; the code that stores or sends the registry
+/// converts them.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Registry {
     /// The cluster's id; zero before the first [`Change::Found`].
@@ -44,23 +45,24 @@ pub struct Registry {
     pub current_epoch: Epoch,
     /// The nodes that were forgotten last, oldest first.
     pub forgotten: Vec<NodeId>,
-    /// The voters before the last change of voters. They are cleared once no master can hold a lease from them any more; until then a
-    /// promotion needs a majority of both sets.
+    /// The voters before the last change of voters. They are cleared once no master can hold a lease from
+    /// them any more; until then a promotion needs a majority of both sets.
     pub former_voters: BTreeSet<NodeId>,
-    /// So many members know the newest voters that the former ones grant no new lease to a master that does not know them
-    /// ([`crate::lease`]). Before that, Raft's membership stays as it is: so it cannot go on without a majority of the former voters before
-    /// it is certain that their leases end.
+    /// So many members know the newest voters that the former ones grant no new lease to a master that does
+    /// not know them ([`crate::lease`]). Before that, Raft's membership stays as it is: so it cannot go on
+    /// without a majority of the former voters before it is certain that their leases end.
     pub voters_confirmed: bool,
-    /// The registry's version as of the last change of voters. Voters grant no lease to a node whose registry is older.
+    /// The registry's version as of the last change of voters. Voters grant no lease to a node whose registry
+    /// is older.
     pub voters_version: u64,
-    /// The rules by which changes are applied and written. All members must apply a change in the same way, and older versions cannot
-    /// read what newer ones would write. So newer rules begin with a change of their own ([`Change::BeginRules`]), which is proposed
-    /// once every member has said that it knows them.
+    /// The rules by which changes are applied and written. All members must apply a change in the same way,
+    /// and older versions cannot read what newer ones would write. So newer rules begin with a change of
+    /// their own ([`Change::BeginRules`]), which is proposed once every member has said that it knows them.
     pub rules: u32,
     /// The cluster's node timeout and lease time.
     pub durations: ClusterDurations,
-    /// The members of the metadata group that do not vote. All nodes outside the group are fed by its members. `None`: every node is a
-    /// member of the group.
+    /// The members of the metadata group that do not vote. All nodes outside the group are fed by its
+    /// members. `None`: every node is a member of the group.
     pub standbys: Option<BTreeSet<NodeId>>,
 }
 
@@ -87,7 +89,8 @@ impl Registry {
             .is_some_and(|(shard, register)| register.master == node && self.slots.owns_any(shard))
     }
 
-    /// Whether `node` is to be a member of the metadata group. All other nodes get the registry from members of the group.
+    /// Whether `node` is to be a member of the metadata group. All other nodes get the registry from members
+    /// of the group.
     pub fn is_in_group(&self, node: NodeId) -> bool {
         self.standbys.as_ref().is_none_or(|standbys| standbys.contains(&node) || self.voters.contains(&node))
     }
@@ -107,7 +110,8 @@ impl Registry {
         self.voters.len() / 2 + 1
     }
 
-    /// Whether the nodes for which `is_one` holds are more than half of the voters, and of the former voters while those count.
+    /// Whether the nodes for which `is_one` holds are more than half of the voters, and of the former voters
+    /// while those count.
     pub fn is_majority(&self, is_one: impl Fn(&NodeId) -> bool) -> bool {
         let has_majority = |of: &BTreeSet<NodeId>| of.iter().filter(|id| is_one(id)).count() > of.len() / 2;
         has_majority(&self.voters) && (self.former_voters.is_empty() || has_majority(&self.former_voters))

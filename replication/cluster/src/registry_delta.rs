@@ -1,5 +1,5 @@
-//! The difference between two versions of the registry. Nodes outside the metadata group get the registry this way: the first time all of
-//! it, then what has changed since the version that they have.
+//! The difference between two versions of the registry. Nodes outside the metadata group get the registry
+//! this way: the first time all of it, then what has changed since the version that they have.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
@@ -18,7 +18,8 @@ const STEPS_MAX: usize = 1000;
 pub struct RegistryDelta {
     /// The version to which this is the difference; 0: `changed` is the whole registry.
     pub since: u64,
-    /// The newest registry. Of nodes with their reported durations, shards and slots it has only those that have changed since.
+    /// The newest registry. Of nodes with their reported durations, shards and slots it has only those that
+    /// have changed since.
     pub changed: Registry,
     /// Nodes that have left the cluster.
     pub removed_nodes: BTreeSet<NodeId>,
@@ -40,7 +41,8 @@ impl RegistryDelta {
         }
     }
 
-    /// The difference between two registries. If `after` is not a newer one of the same cluster, it is the whole of it.
+    /// The difference between two registries. If `after` is not a newer one of the same cluster, it is the
+    /// whole of it.
     pub fn between(before: &Arc<Registry>, after: &Arc<Registry>) -> Self {
         let mut history = RegistryHistory::default();
         history.follow(before);
@@ -48,8 +50,8 @@ impl RegistryDelta {
         history.since(before.version)
     }
 
-    /// The newest registry, made from the one that this node has. `None` when it does not fit: `known` belongs to another cluster, or is
-    /// not of version `since`.
+    /// The newest registry, made from the one that this node has. `None` when it does not fit: `known`
+    /// belongs to another cluster, or is not of version `since`.
     pub fn apply_to(self, known: &Registry) -> Option<Registry> {
         let Self { since, changed, removed_nodes, removed_shards, freed_slots } = self;
         if since == 0 {
@@ -72,8 +74,8 @@ impl RegistryDelta {
     }
 }
 
-/// What changed between two registries that followed each other. It says nothing about versions in between: what came and went within the
-/// step is missing.
+/// What changed between two registries that followed each other. It says nothing about versions in between:
+/// what came and went within the step is missing.
 #[derive(Clone, Debug)]
 struct Step {
     from: u64,
@@ -97,8 +99,8 @@ impl RegistryHistory {
         &self.newest
     }
 
-    /// Takes in a newer registry. Versions in between may be missing. Any other registry than a newer one of the same cluster begins a new
-    /// history.
+    /// Takes in a newer registry. Versions in between may be missing. Any other registry than a newer one of
+    /// the same cluster begins a new history.
     pub fn follow(&mut self, registry: &Arc<Registry>) {
         let before = core::mem::replace(&mut self.newest, registry.clone());
         if Arc::ptr_eq(&before, registry) || (before.version == registry.version && before == *registry) {
@@ -122,7 +124,8 @@ impl RegistryHistory {
         }
     }
 
-    /// What a node needs that has this version: the difference, or the whole registry if no remembered step begins at this version.
+    /// What a node needs that has this version: the difference, or the whole registry if no remembered step
+    /// begins at this version.
     pub fn since(&self, version: u64) -> RegistryDelta {
         let first = self.steps.partition_point(|step| step.to <= version);
         if self.steps.get(first).is_none_or(|step| step.from != version) || version == 0 {

@@ -1,6 +1,6 @@
-//! `cluster-allow-replica-migration`: a master of slots without a living replica gets one from a shard that has enough. Pure. Every replica
-//! decides for itself, and all replicas that see the same state choose the same one. That replica moves as by CLUSTER REPLICATE, so its
-//! master lets it out of the in-sync set first.
+//! `cluster-allow-replica-migration`: a master of slots without a living replica gets one from a shard that
+//! has enough. Pure. Every replica decides for itself, and all replicas that see the same state choose the
+//! same one. That replica moves as by CLUSTER REPLICATE, so its master lets it out of the in-sync set first.
 
 use core::cmp::Reverse;
 
@@ -32,9 +32,9 @@ impl ReplicaMigration {
     }
 }
 
-/// The master without a replica that `me` should move to; `None` when there is no such master, or when another replica should go.
-/// `is_up_to_date` tells whether a replica is alive and has what its master acknowledged. The master that gives a replica away keeps at
-/// least `barrier` of these.
+/// The master without a replica that `me` should move to; `None` when there is no such master, or when
+/// another replica should go. `is_up_to_date` tells whether a replica is alive and has what its master
+/// acknowledged. The master that gives a replica away keeps at least `barrier` of these.
 pub fn new_master_for(
     registry: &Registry,
     me: NodeId,

@@ -1,4 +1,5 @@
-//! Scenes: whole clusters of cores in a simulated world (`world.rs`). Each scene shows one thing that must hold.
+//! Scenes: whole clusters of cores in a simulated world (`world.rs`). Each scene shows one thing that must
+//! hold.
 
 use std::collections::BTreeSet;
 use std::string::ToString;
@@ -49,7 +50,8 @@ mod in_sync_set;
 mod older_data;
 /// At every moment at most one node serves a slot.
 mod one_master;
-/// Nodes that only half work: they do not receive, do not send, reach some others only, or lose many messages.
+/// Nodes that only half work: they do not receive, do not send, reach some others only, or lose many
+/// messages.
 mod half_deaths;
 /// When a node is suspected, when it counts as failed, and how that ends.
 mod suspicions;

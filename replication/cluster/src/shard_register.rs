@@ -1,5 +1,6 @@
-//! A shard's register: epoch, master, replicas, in-sync set, incarnations, and the election or handover under way. It changes by
-//! compare-and-set only; this file has the rules for that and the refusals. It knows no slots and no addresses.
+//! A shard's register: epoch, master, replicas, in-sync set, incarnations, and the election or handover under
+//! way. It changes by compare-and-set only; this file has the rules for that and the refusals. It knows no
+//! slots and no addresses.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -53,16 +54,17 @@ pub struct ShardRegister {
     pub incarnations: BTreeMap<NodeId, Incarnation>,
     /// The election or handover under way, if any.
     pub pending: Option<Pending>,
-    /// `write-ack` as the master last had it recorded. Under `in-sync` only members of the in-sync set may be promoted, and a master
-    /// acknowledges under `in-sync` only while this says so.
+    /// `write-ack` as the master last had it recorded. Under `in-sync` only members of the in-sync set may be
+    /// promoted, and a master acknowledges under `in-sync` only while this says so.
     pub write_ack: WriteAck,
-    /// `unclean-failover`: whether a member outside the in-sync set may be promoted when no member of the set can be reached.
+    /// `unclean-failover`: whether a member outside the in-sync set may be promoted when no member of the set
+    /// can be reached.
     pub unclean_failover: bool,
     /// The epoch of the last promotion that may have lost acknowledged writes; zero when there was none.
     pub unclean_epoch: Epoch,
-    /// Grows with every change of epoch, master, in-sync set or `write_ack`, when an election or handover begins or ends, when the in-sync set is
-    /// confirmed, and when a member starts again. A delayed proposal is therefore void even when everything else has returned to the
-    /// same values.
+    /// Grows with every change of epoch, master, in-sync set or `write_ack`, when an election or handover
+    /// begins or ends, when the in-sync set is confirmed, and when a member starts again. A delayed proposal
+    /// is therefore void even when everything else has returned to the same values.
     pub generation: u64,
 }
 
@@ -108,7 +110,8 @@ impl ShardRegister {
         self.master == node || self.replicas.contains(&node)
     }
 
-    /// Members refuse frames of epochs below this one: the epoch of the election under way if there is one, else the shard's.
+    /// Members refuse frames of epochs below this one: the epoch of the election under way if there is one,
+    /// else the shard's.
     pub fn fence(&self) -> Epoch {
         match self.pending {
             Some(Pending::Election { epoch, .. }) => epoch,
@@ -116,13 +119,15 @@ impl ShardRegister {
         }
     }
 
-    /// The comparison of every compare-and-set: refuses the change when the register differs from what the proposer saw.
+    /// The comparison of every compare-and-set: refuses the change when the register differs from what the
+    /// proposer saw.
     pub fn check_expected(&self, shard: ShardId, expected: Expected) -> Result<(), Refusal> {
         let now = self.expected();
         if now == expected { Ok(()) } else { Err(Refusal::RegisterChanged { shard, now }) }
     }
 
-    /// Begins an election at `epoch`, which fences the present epoch. It replaces a handover or an older election under way.
+    /// Begins an election at `epoch`, which fences the present epoch. It replaces a handover or an older
+    /// election under way.
     pub fn begin_election(&mut self, epoch: Epoch, candidate: Option<NodeId>) -> Result<(), Refusal> {
         debug_assert!(epoch > self.epoch);
         if let Some(node) = candidate
@@ -135,8 +140,8 @@ impl ShardRegister {
         Ok(())
     }
 
-    /// Begins an election at `epoch` that `node` may win although it lacks acknowledged writes. That can be the master, too, when its own
-    /// data are incomplete.
+    /// Begins an election at `epoch` that `node` may win although it lacks acknowledged writes. That can be
+    /// the master, too, when its own data are incomplete.
     pub fn accept_loss(&mut self, epoch: Epoch, node: NodeId) -> Result<(), Refusal> {
         debug_assert!(epoch > self.epoch);
         if !self.has_member(node) {
@@ -147,14 +152,15 @@ impl ShardRegister {
         Ok(())
     }
 
-    /// Whether the election under way may be won by a member that lacks acknowledged writes, because an operator has accepted that.
+    /// Whether the election under way may be won by a member that lacks acknowledged writes, because an
+    /// operator has accepted that.
     pub fn loss_is_accepted(&self) -> bool {
         matches!(self.pending, Some(Pending::Election { accepts_loss: true, .. }))
     }
 
-    /// Records that `node` has started again. Returns whether it is the master and goes on at `epoch`; this cancels a handover under
-    /// way. Otherwise the epoch stays: the winner of an election gets a new epoch anyway, and in a shard of one member no other log
-    /// can differ.
+    /// Records that `node` has started again. Returns whether it is the master and goes on at `epoch`; this
+    /// cancels a handover under way. Otherwise the epoch stays: the winner of an election gets a new epoch
+    /// anyway, and in a shard of one member no other log can differ.
     pub fn begin_epoch_after_restart(&mut self, node: NodeId, epoch: Epoch) -> bool {
         debug_assert!(epoch > self.epoch);
         let is_electing = matches!(self.pending, Some(Pending::Election { .. }));
@@ -181,8 +187,8 @@ impl ShardRegister {
         Ok(())
     }
 
-    /// Cancels a handover, so that the master goes on. An election cannot be aborted: members may have refused frames of the old
-    /// epoch.
+    /// Cancels a handover, so that the master goes on. An election cannot be aborted: members may have
+    /// refused frames of the old epoch.
     pub fn abort_handover(&mut self, shard: ShardId) -> Result<(), Refusal> {
         match self.pending {
             Some(Pending::Handover { .. }) => {
@@ -194,7 +200,8 @@ impl ShardRegister {
         }
     }
 
-    /// Makes `winner` the master, which ends the election or handover under way. The old master may win an election when it is back.
+    /// Makes `winner` the master, which ends the election or handover under way. The old master may win an
+    /// election when it is back.
     pub fn promote(&mut self, shard: ShardId, winner: NodeId) -> Result<(), Refusal> {
         let moved = Refusal::RegisterChanged { shard, now: self.expected() };
         let Some(pending) = self.pending else { return Err(moved) };
@@ -213,12 +220,12 @@ impl ShardRegister {
             self.replicas.remove(&winner);
             self.replicas.insert(old);
             if matches!(pending, Pending::Election { .. }) {
-                // The old master's log may end in writes that no other member has. It leaves the set until it has followed the new
-                // master.
+                // The old master's log may end in writes that no other member has. It leaves the set until it
+                // has followed the new master.
                 self.in_sync.remove(&old);
             } else {
-                // The old master answers its clients as soon as the new one has everything. The other members may lack the end of the
-                // log.
+                // The old master answers its clients as soon as the new one has everything. The other members
+                // may lack the end of the log.
                 self.in_sync = BTreeSet::from([old]);
                 self.incarnations.retain(|node, _| [old, winner].contains(node));
             }
@@ -231,8 +238,9 @@ impl ShardRegister {
         Ok(())
     }
 
-    /// Ends an election with a winner that may lack acknowledged writes. Afterwards the winner alone is in sync, even when another
-    /// member has a longer log: the shard's log continues from the end of the winner's.
+    /// Ends an election with a winner that may lack acknowledged writes. Afterwards the winner alone is in
+    /// sync, even when another member has a longer log: the shard's log continues from the end of the
+    /// winner's.
     pub fn promote_unclean(&mut self, shard: ShardId, winner: NodeId) -> Result<(), Refusal> {
         let is_allowed = self.unclean_failover || self.loss_is_accepted();
         if !is_allowed || !matches!(self.pending, Some(Pending::Election { .. })) {
@@ -245,8 +253,9 @@ impl ShardRegister {
         Ok(())
     }
 
-    /// Replaces the in-sync set by a smaller or larger one. Setting the same set again voids earlier proposals about it. Refused
-    /// during an election or handover, whose candidates are the members of the set.
+    /// Replaces the in-sync set by a smaller or larger one. Setting the same set again voids earlier
+    /// proposals about it. Refused during an election or handover, whose candidates are the members of the
+    /// set.
     pub fn set_in_sync(
         &mut self,
         shard: ShardId,
@@ -265,7 +274,8 @@ impl ShardRegister {
         Ok(())
     }
 
-    /// Records the `write-ack` by which the master acknowledges. Recording the same again voids earlier proposals about it.
+    /// Records the `write-ack` by which the master acknowledges. Recording the same again voids earlier
+    /// proposals about it.
     pub fn set_write_ack(&mut self, shard: ShardId, write_ack: WriteAck) -> Result<(), Refusal> {
         if self.pending.is_some() {
             return Err(Refusal::ElectionUnderWay(shard));
@@ -275,8 +285,8 @@ impl ShardRegister {
         Ok(())
     }
 
-    /// Removes a member. When it is the master, the replica with the lowest id becomes master at `epoch`; replicas in sync come before
-    /// all others. Returns `false` when no member is left.
+    /// Removes a member. When it is the master, the replica with the lowest id becomes master at `epoch`;
+    /// replicas in sync come before all others. Returns `false` when no member is left.
     pub fn remove(&mut self, node: NodeId, epoch: Epoch) -> bool {
         self.begin_generation();
         self.replicas.remove(&node);

@@ -1,10 +1,11 @@
-//! `cluster-rebalance-slots`: when one master has many more slots than the others, it gives some of them to the master with the fewest, a
-//! few at a time. Pure; the metadata leader decides, and the slots move as by CLUSTER MIGRATESLOTS. Nodes do not tell each other how many
-//! bytes they hold, so slots are counted.
+//! `cluster-rebalance-slots`: when one master has many more slots than the others, it gives some of them to
+//! the master with the fewest, a few at a time. Pure; the metadata leader decides, and the slots move as by
+//! CLUSTER MIGRATESLOTS. Nodes do not tell each other how many bytes they hold, so slots are counted.
 //!
-//! No move undoes another one: a master gives only what it has above its share, and gets no more than its share. Nothing begins while slots
-//! move for another reason, for example because a master is being drained. A master without slots gets none: it was drained, or it is
-//! new and `holdfast cluster add` has to give it the libraries of functions first.
+//! No move undoes another one: a master gives only what it has above its share, and gets no more than its
+//! share. Nothing begins while slots move for another reason, for example because a master is being drained.
+//! A master without slots gets none: it was drained, or it is new and `holdfast cluster add` has to give it
+//! the libraries of functions first.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -31,8 +32,9 @@ pub struct SlotBalance {
 }
 
 impl SlotBalance {
-    /// The slots that have to move now, if any, and the shard that gets them. `is_healthy` tells whether a node is healthy and under no
-    /// suspicion. A move begins when the cluster has been well for `calm_ms`, and no other slots have moved.
+    /// The slots that have to move now, if any, and the shard that gets them. `is_healthy` tells whether a
+    /// node is healthy and under no suspicion. A move begins when the cluster has been well for `calm_ms`,
+    /// and no other slots have moved.
     pub fn step(
         &mut self,
         registry: &Registry,
@@ -63,7 +65,8 @@ impl SlotBalance {
     }
 }
 
-/// The next slots on the way to an even spread, and the shard that gets them. `None` while no master has more than 10 % above the mean.
+/// The next slots on the way to an even spread, and the shard that gets them. `None` while no master has more
+/// than 10 % above the mean.
 pub fn next_move(registry: &Registry) -> Option<(Vec<SlotRange>, ShardId)> {
     let mut shards: Vec<(ShardId, Vec<u16>)> = Vec::new();
     for &shard in registry.shards.keys().filter(|shard| registry.slots.owns_any(**shard)) {

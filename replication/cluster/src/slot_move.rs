@@ -1,5 +1,6 @@
-//! The outcome of a proposed slot move. The masters of both shards derive it from each new registry, whatever answer they got to the
-//! proposal, because the answer may have got lost and the proposal may still be on its way.
+//! The outcome of a proposed slot move. The masters of both shards derive it from each new registry, whatever
+//! answer they got to the proposal, because the answer may have got lost and the proposal may still be on its
+//! way.
 
 use holdfast_ids::{ShardId, SlotRange};
 
@@ -17,9 +18,9 @@ pub enum MoveOutcome {
     Open,
 }
 
-/// The outcome of moving `slots` to the shard `to`, for the master of either shard. `own` is the master's own shard and the state of that
-/// shard's register when the master agreed to the move. A register never returns to an earlier state. So once it has changed, a proposal
-/// that names the earlier state is void.
+/// The outcome of moving `slots` to the shard `to`, for the master of either shard. `own` is the master's own
+/// shard and the state of that shard's register when the master agreed to the move. A register never returns
+/// to an earlier state. So once it has changed, a proposal that names the earlier state is void.
 pub fn move_outcome(
     registry: &Registry,
     slots: &[SlotRange],
@@ -36,8 +37,8 @@ pub fn move_outcome(
     }
 }
 
-/// A change that voids every earlier proposal about the shard and changes nothing else. `None` during an election or handover, which voids
-/// them as well.
+/// A change that voids every earlier proposal about the shard and changes nothing else. `None` during an
+/// election or handover, which voids them as well.
 pub fn voiding_change(registry: &Registry, shard: ShardId) -> Option<Change> {
     let register = registry.shards.get(&shard).filter(|register| register.pending.is_none())?;
     let in_sync = register.in_sync.clone();

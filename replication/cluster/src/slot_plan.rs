@@ -1,5 +1,5 @@
-//! Which slots move so that each master has its share. `holdfast cluster rebalance` carries out the whole plan, `cluster-rebalance-slots`
-//! the beginning of it. Pure.
+//! Which slots move so that each master has its share. `holdfast cluster rebalance` carries out the whole
+//! plan, `cluster-rebalance-slots` the beginning of it. Pure.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -15,14 +15,15 @@ pub struct Move {
     pub slots: Vec<u16>,
 }
 
-/// The fewest moves after which each master has its share. `masters` has the slots of each, ascending, and its weight. A source gives its
-/// last slots. At least one weight has to be above 0.
+/// The fewest moves after which each master has its share. `masters` has the slots of each, ascending, and
+/// its weight. A source gives its last slots. At least one weight has to be above 0.
 pub fn plan(masters: &[(&[u16], f64)]) -> Vec<Move> {
     let total: usize = masters.iter().map(|(slots, _)| slots.len()).sum();
     let weights: f64 = masters.iter().map(|(_, weight)| weight).sum();
     let mut shares: Vec<usize> =
         masters.iter().map(|(_, weight)| (total as f64 * weight / weights) as usize).collect();
-    // Slots that are left over by rounding go to masters with more than their share, so that these slots need not move.
+    // Slots that are left over by rounding go to masters with more than their share, so that these slots need
+    // not move.
     let mut order: Vec<usize> = (0..masters.len()).filter(|&index| masters[index].1 > 0.0).collect();
     order.sort_by_key(|&index| Reverse(masters[index].0.len().saturating_sub(shares[index])));
     let left = total - shares.iter().sum::<usize>();

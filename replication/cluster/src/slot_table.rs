@@ -1,5 +1,5 @@
-//! Which shard owns which slots, as the fewest possible ranges in slot order, so that equal ownership is equal
-//! data. The table knows no nodes; a shard's register names the node that serves it.
+//! Which shard owns which slots, as the fewest possible ranges in slot order, so that equal ownership is
+//! equal data. The table knows no nodes; a shard's register names the node that serves it.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -76,7 +76,8 @@ impl SlotTable {
         (Self::from_ranges(owned), SlotRange::fold(free))
     }
 
-    /// This table, but with the owners that `newer` has for its slots, and without an owner for the `freed` ones.
+    /// This table, but with the owners that `newer` has for its slots, and without an owner for the `freed`
+    /// ones.
     pub fn overlaid(&self, newer: &Self, freed: &[SlotRange]) -> Self {
         if newer.ranges.is_empty() && freed.is_empty() {
             return self.clone();

@@ -1,5 +1,5 @@
-//! What a process says about its start, and whether that start continues another one. `starts` has the rules that also need to know where the node
-//! was last heard.
+//! What a process says about its start, and whether that start continues another one. `starts` has the rules
+//! that also need to know where the node was last heard.
 
 use alloc::vec::Vec;
 

@@ -1,6 +1,7 @@
-//! Who is a node? Every start of a node has a random number ([`Incarnation`]), and names the starts that it follows. So a copy of a node's
-//! directory that is started beside the node, and a directory that was restored from an older copy, are told apart from the node itself. All
-//! members judge each connection by [`KnownStart::judge`]; a start that is not welcome takes no part in anything.
+//! Who is a node? Every start of a node has a random number ([`Incarnation`]), and names the starts that it
+//! follows. So a copy of a node's directory that is started beside the node, and a directory that was
+//! restored from an older copy, are told apart from the node itself. All members judge each connection by
+//! [`KnownStart::judge`]; a start that is not welcome takes no part in anything.
 
 use alloc::string::String;
 
@@ -12,8 +13,8 @@ use crate::start_claim::StartClaim;
 
 /// What was sent before may be read this much later.
 const LATE_MESSAGES_MS: u64 = 500;
-/// A node whose host refuses connections has ended if it has also been silent for this time. A firewall may refuse connections to a node that
-/// lives.
+/// A node whose host refuses connections has ended if it has also been silent for this time. A firewall may
+/// refuse connections to a node that lives.
 const ENDED_AFTER_MS: u64 = 2000;
 
 /// How a member takes a process that says to be a certain node.
@@ -42,7 +43,8 @@ pub struct KnownStart {
     record: NodeRecord,
     /// The start with which this member deals.
     present: Incarnation,
-    /// Where that start was seen. Where addresses are translated, that is another place than the registry has.
+    /// Where that start was seen. Where addresses are translated, that is another place than the registry
+    /// has.
     seen_at: Option<Target>,
     /// It runs at another place than the one that the registry has.
     has_moved: bool,
@@ -85,7 +87,8 @@ impl KnownStart {
         self.present == start
     }
 
-    /// Notes a message of the present start. What others report of the node does not count: they may already deal with another start.
+    /// Notes a message of the present start. What others report of the node does not count: they may already
+    /// deal with another start.
     pub fn note_heard(&mut self, at_ms: u64) {
         self.heard_ms = self.heard_ms.max(at_ms);
     }
@@ -95,16 +98,18 @@ impl KnownStart {
         self.refused_ms = Some(now_ms);
     }
 
-    /// Whether this member should ask the present start now whether it lives, because another one wants to be the node. In gossip a member may
-    /// hear nothing from a node for long, because others report that it lives.
+    /// Whether this member should ask the present start now whether it lives, because another one wants to be
+    /// the node. In gossip a member may hear nothing from a node for long, because others report that it
+    /// lives.
     pub fn is_in_doubt(&self, now_ms: u64, timeout_ms: u64) -> bool {
         self.asking.is_some_and(|(_, since_ms)| now_ms.saturating_sub(since_ms) <= 2 * timeout_ms)
             && now_ms.saturating_sub(self.heard_ms) > timeout_ms / 4
     }
 
-    /// Decides whether a process at `place` is the node. A start at the place of the present one is a new start of the same node, because only
-    /// one process can have the port. A start elsewhere has to wait until the present one is known to have ended. If the present one is heard
-    /// meanwhile, the other is a copy.
+    /// Decides whether a process at `place` is the node. A start at the place of the present one is a new
+    /// start of the same node, because only one process can have the port. A start elsewhere has to wait
+    /// until the present one is known to have ended. If the present one is heard meanwhile, the other is a
+    /// copy.
     pub fn judge(&mut self, claim: &StartClaim, place: &Target, now_ms: u64, timeout_ms: u64) -> Verdict {
         let address = &self.record.address;
         let is_recorded = !self.has_moved && place.bus_port == address.bus_port && place.ip == address.ip;

@@ -59,8 +59,9 @@ pub fn apply_ok(registry: &mut Registry, change: Change) -> Outcome {
     outcome
 }
 
-/// `masters` shards with `replicas` replicas each: nodes 1..=masters are masters, node `masters + i` replicates master
-/// `(i - 1) % masters + 1`. All slots are assigned, and the voters are as desired when all nodes are alive.
+/// `masters` shards with `replicas` replicas each: nodes 1..=masters are masters, node `masters + i`
+/// replicates master `(i - 1) % masters + 1`. All slots are assigned, and the voters are as desired when all
+/// nodes are alive.
 pub fn cluster(masters: u8, replicas: u8) -> Registry {
     let count = masters * (replicas + 1);
     let mut registry = lone(1, "a");

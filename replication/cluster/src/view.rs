@@ -1,5 +1,5 @@
-//! The data behind CLUSTER NODES, SLOTS, SHARDS and INFO, and the routing of a slot's commands: immutable snapshots of the
-//! registry and of the nodes' liveness. Data, no text; it decides nothing.
+//! The data behind CLUSTER NODES, SLOTS, SHARDS and INFO, and the routing of a slot's commands: immutable
+//! snapshots of the registry and of the nodes' liveness. Data, no text; it decides nothing.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -64,7 +64,8 @@ pub enum DownReason {
 }
 
 impl DownReason {
-    /// The name that `cluster_down_reason` in CLUSTER INFO, the log file, `holdfast status` and the documents use.
+    /// The name that `cluster_down_reason` in CLUSTER INFO, the log file, `holdfast status` and the documents
+    /// use.
     pub const fn name(self) -> &'static str {
         let cause = match self {
             Self::NotJoined => Cause::NotJoined,
@@ -152,8 +153,8 @@ pub struct Routes {
     pub down: Option<DownReason>,
     /// The shards.
     pub shards: Vec<ShardRoute>,
-    /// A handover to this node is under way. The old master may already know that it is done, and may have redirected clients to
-    /// this node.
+    /// A handover to this node is under way. The old master may already know that it is done, and may have
+    /// redirected clients to this node.
     pub taking_over: bool,
     /// Index in `shards` of the shard whose slots this node serves now, as its master.
     served: Option<u16>,
@@ -200,7 +201,8 @@ impl Routes {
         Self { me, down, shards, taking_over, served, slot_owner }
     }
 
-    /// Whether this node serves `slot` now, as its master. Every command asks this first. If not, [`Self::owner`] and `down` say why.
+    /// Whether this node serves `slot` now, as its master. Every command asks this first. If not,
+    /// [`Self::owner`] and `down` say why.
     #[inline]
     pub fn serves(&self, slot: SlotId) -> bool {
         self.served == Some(self.slot_owner[slot.index()])
@@ -253,7 +255,8 @@ pub struct View {
     pub figures: Figures,
     /// The leader of the metadata group, if this node knows one.
     pub leader: Option<NodeId>,
-    /// The core's `now_ms` when the snapshot was taken. It converts the times in the snapshot to wall-clock times.
+    /// The core's `now_ms` when the snapshot was taken. It converts the times in the snapshot to wall-clock
+    /// times.
     pub taken_ms: u64,
 }
 

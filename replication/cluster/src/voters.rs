@@ -1,8 +1,9 @@
-//! Chooses the members of the metadata group. There are five voters, or seven with more than five zones (machines). They
-//! are spread so that the loss of one zone, or of any two processes, leaves a majority (docs/safety.md counts what else
-//! does). A vote moves as soon as its node cannot use it any more. In a small cluster all other nodes are members as well.
-//! In a large one only some are, the standbys; they feed the remaining nodes, and can become voters at once. Pure; the
-//! metadata leader proposes the results as `Change::SetVoters` and `Change::SetStandbys`.
+//! Chooses the members of the metadata group. There are five voters, or seven with more than five zones
+//! (machines). They are spread so that the loss of one zone, or of any two processes, leaves a majority
+//! (docs/safety.md counts what else does). A vote moves as soon as its node cannot use it any more. In a
+//! small cluster all other nodes are members as well. In a large one only some are, the standbys; they feed
+//! the remaining nodes, and can become voters at once. Pure; the metadata leader proposes the results as
+//! `Change::SetVoters` and `Change::SetStandbys`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -17,17 +18,17 @@ pub const VOTERS: usize = 5;
 /// The number of voters in more zones.
 pub const VOTERS_MAX: usize = 7;
 
-/// Up to this many nodes are all members of the metadata group. In a larger cluster the group has this many members: the
-/// voters, and standbys.
+/// Up to this many nodes are all members of the metadata group. In a larger cluster the group has this many
+/// members: the voters, and standbys.
 pub const GROUP_MEMBERS_MAX: usize = 12;
 
 /// The voters that `registry` should have when the nodes for which `can_vote` holds can vote.
 ///
-/// A voter that cannot vote stays only while no other node can take its vote. The number of voters does not become smaller then: when the
-/// other nodes stop as well, the return of any of these voters helps.
+/// A voter that cannot vote stays only while no other node can take its vote. The number of voters does not
+/// become smaller then: when the other nodes stop as well, the return of any of these voters helps.
 ///
-/// A voter that can vote loses its vote only to spread the votes better, and only if `may_spread`: all voters have to be well. Otherwise its
-/// vote might go to a node that has just died, as another voter has.
+/// A voter that can vote loses its vote only to spread the votes better, and only if `may_spread`: all voters
+/// have to be well. Otherwise its vote might go to a node that has just died, as another voter has.
 pub fn desired_voters(
     registry: &Registry,
     can_vote: impl Fn(NodeId) -> bool,
@@ -46,7 +47,8 @@ pub fn desired_voters(
     // With three zones or more, the loss of one must leave a majority.
     let in_zone_max = if zones.len() < 3 { seats } else { seats / 2 };
 
-    // First the best node of each zone, then the second best of each, and so on. Nodes that cannot vote come after all others.
+    // First the best node of each zone, then the second best of each, and so on. Nodes that cannot vote come
+    // after all others.
     let mut in_order = Vec::new();
     for nodes in zones.values_mut() {
         nodes.sort_by_key(|node| rank(node));
@@ -59,7 +61,8 @@ pub fn desired_voters(
     in_order.into_iter().take(seats).map(|(.., (.., id))| id).collect()
 }
 
-/// The number of voters when the zones have this many nodes: odd, and with three zones or more such that none needs half of the votes.
+/// The number of voters when the zones have this many nodes: odd, and with three zones or more such that none
+/// needs half of the votes.
 fn seats(zones: &[usize]) -> usize {
     let most = if zones.len() > VOTERS { VOTERS_MAX } else { VOTERS };
     let candidates: usize = zones.iter().sum();
@@ -69,8 +72,8 @@ fn seats(zones: &[usize]) -> usize {
     (1..=most.min(candidates)).rev().filter(|seats| seats % 2 == 1).find(is_spread).unwrap_or(1)
 }
 
-/// Whether the metadata group could decide nothing more without `node`: the other `voters` that are alive and stay in the cluster are no
-/// majority.
+/// Whether the metadata group could decide nothing more without `node`: the other `voters` that are alive and
+/// stay in the cluster are no majority.
 pub fn is_vote_needed(
     registry: &Registry,
     voters: &BTreeSet<NodeId>,
@@ -82,8 +85,8 @@ pub fn is_vote_needed(
     voters.contains(&node) && voters.iter().filter(goes_on).count() * 2 <= voters.len()
 }
 
-/// The voters with whom the metadata group goes on without `leaving`. `None` while an earlier change of the voters is not finished, or when too
-/// few of the others are alive.
+/// The voters with whom the metadata group goes on without `leaving`. `None` while an earlier change of the
+/// voters is not finished, or when too few of the others are alive.
 pub fn voters_without(
     registry: &Registry,
     leaving: NodeId,
@@ -100,8 +103,8 @@ pub fn voters_without(
     (alive * 2 > to.len()).then_some(to)
 }
 
-/// The standbys that `registry` should have; `None` while all nodes are members of the metadata group. Zones with the fewest members of
-/// the group come first, then present standbys.
+/// The standbys that `registry` should have; `None` while all nodes are members of the metadata group. Zones
+/// with the fewest members of the group come first, then present standbys.
 pub fn desired_standbys(registry: &Registry, is_alive: impl Fn(NodeId) -> bool) -> Option<BTreeSet<NodeId>> {
     if registry.nodes.len() <= GROUP_MEMBERS_MAX {
         return None;

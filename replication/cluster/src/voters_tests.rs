@@ -41,8 +41,8 @@ fn zones_of(registry: &Registry) -> Vec<&str> {
     zones
 }
 
-/// How many of the sets of `size` things leave a majority of the voters, and how many such sets there are. `lost_votes` has the number of votes
-/// that are lost with each thing.
+/// How many of the sets of `size` things leave a majority of the voters, and how many such sets there are.
+/// `lost_votes` has the number of votes that are lost with each thing.
 fn survived(lost_votes: &[usize], size: usize) -> (usize, usize) {
     let voters: usize = lost_votes.iter().sum();
     let sets = (0u32..1 << lost_votes.len()).filter(|set| set.count_ones() as usize == size);
@@ -55,13 +55,14 @@ fn survived(lost_votes: &[usize], size: usize) -> (usize, usize) {
     (left, all)
 }
 
-/// The table in docs/safety.md. Every row has the best numbers that any choice of voters could have: of two sets that have no node in common
-/// only one can have a majority.
+/// The table in docs/safety.md. Every row has the best numbers that any choice of voters could have: of two
+/// sets that have no node in common only one can have a majority.
 #[test]
 fn votes_are_spread_so_that_any_machine_and_any_two_processes_can_be_lost() {
     type Row<'a> = (&'a [usize], &'a [usize], [(usize, usize); 4]);
     let rows: [Row<'_>; 9] = [
-        // Nodes of each machine, votes of each machine; one machine, two machines, two processes, three processes that may be lost.
+        // Nodes of each machine, votes of each machine; one machine, two machines, two processes, three
+        // processes that may be lost.
         (&[6], &[5], [(0, 1), (0, 0), (15, 15), (10, 20)]),
         (&[3, 3], &[3, 2], [(1, 2), (0, 1), (15, 15), (10, 20)]),
         (&[2, 2, 2], &[2, 2, 1], [(3, 3), (0, 3), (15, 15), (10, 20)]),

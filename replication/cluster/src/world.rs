@@ -1,6 +1,6 @@
-//! A small simulated cluster for the scenes: many cores, messages that are delayed or cut off, a metadata group that
-//! orders changes at once wherever a majority of the voters is reachable, and logs that are only numbers. Everything
-//! follows from one seed.
+//! A small simulated cluster for the scenes: many cores, messages that are delayed or cut off, a metadata
+//! group that orders changes at once wherever a majority of the voters is reachable, and logs that are only
+//! numbers. Everything follows from one seed.
 
 /// What scenes do to the simulated cluster, and what they look at.
 mod control;
@@ -130,7 +130,8 @@ impl World {
         Self::with_timeout(registry, seed, |_| TIMEOUT_MS)
     }
 
-    /// The same, with `timeout_ms(n)` as the configuration of node `n`, run until the whole cluster uses one value.
+    /// The same, with `timeout_ms(n)` as the configuration of node `n`, run until the whole cluster uses one
+    /// value.
     pub fn with_timeout(registry: Registry, seed: u64, timeout_ms: impl Fn(u8) -> u64) -> Self {
         let mut world = Self::lone(0, seed, |_| "a");
         let cluster = registry.cluster;
@@ -185,7 +186,8 @@ impl World {
         self.run_until(ms, |world| world.now_ms >= until);
     }
 
-    /// Lets time pass until `done` holds, at most `ms`. Returns how long it took; `None` when it did not happen.
+    /// Lets time pass until `done` holds, at most `ms`. Returns how long it took; `None` when it did not
+    /// happen.
     pub fn run_until(&mut self, ms: u64, done: impl Fn(&Self) -> bool) -> Option<u64> {
         let start = self.now_ms;
         while !done(self) {
@@ -232,8 +234,8 @@ impl World {
         a == b || (!self.cut.contains(&(a, b)) && !self.cut.contains(&(b, a)))
     }
 
-    /// Tells the core of refused connections. The real links dial missing nodes again and again, beginning as soon
-    /// as a connection ends.
+    /// Tells the core of refused connections. The real links dial missing nodes again and again, beginning as
+    /// soon as a connection ends.
     fn report_refused_connections(&mut self, id: NodeId) {
         let refused = |other: &&NodeId| {
             let is_gone = self.ended_processes.contains(other) && self.connected(id, **other);

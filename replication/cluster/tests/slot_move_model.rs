@@ -1,12 +1,15 @@
-//! A model of who owns a slot, checked exhaustively: two shards, one slot that moves between them, and every order of events within
-//! limits. The registry is the real one, and so are the rules by which masters learn the outcome of a move. Never may both shards serve the
-//! slot, and every acknowledged write must be at the shard that owns it. When any protection is switched off, one of the two must fail.
+//! A model of who owns a slot, checked exhaustively: two shards, one slot that moves between them, and every
+//! order of events within limits. The registry is the real one, and so are the rules by which masters learn
+//! the outcome of a move. Never may both shards serve the slot, and every acknowledged write must be at the
+//! shard that owns it. When any protection is switched off, one of the two must fail.
 //!
-//! How a shard keeps its writes through failovers is not the subject: `in_sync_model` has that. Here a shard's next master has what was
-//! committed, and nothing else. It leads only when the lease of the old one has run out.
+//! How a shard keeps its writes through failovers is not the subject: `in_sync_model` has that. Here a
+//! shard's next master has what was committed, and nothing else. It leads only when the lease of the old one
+//! has run out.
 //!
-//! `cargo test -p holdfast-cluster --test slot_move_model -- --nocapture` prints the number of states. To search within other limits:
-//! `HOLDFAST_MODEL='writes=2 moves=2 crashes=2 …' cargo test --release … search_within_given_limits`; see [`search_within_given_limits`].
+//! `cargo test -p holdfast-cluster --test slot_move_model -- --nocapture` prints the number of states. To
+//! search within other limits: `HOLDFAST_MODEL='writes=2 moves=2 crashes=2 …' cargo test --release …
+//! search_within_given_limits`; see [`search_within_given_limits`].
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -432,7 +435,8 @@ impl Model {
             }
             Event::Copy => {
                 need(matches!(part, Part::Copying | Part::Closed(_)))?;
-                // A target that gets more knows that the source serves the slot again, so no proposal is under way.
+                // A target that gets more knows that the source serves the slot again, so no proposal is
+                // under way.
                 let target =
                     target.filter(|target| matches!(target.part, Part::Receiving | Part::Agreed(_)))?;
                 need(s.logs[other] != s.logs[n] || target.part != Part::Receiving)?;
@@ -497,7 +501,8 @@ struct Found {
     has_moved: bool,
 }
 
-/// Visits all states, nearest first, until it finds a fault. Prints their number, and the fewest steps that lead to the fault.
+/// Visits all states, nearest first, until it finds a fault. Prints their number, and the fewest steps that
+/// lead to the fault.
 fn search_and_print(model: &Model) -> Found {
     let began = Instant::now();
     let start = State::new(model.budget);
@@ -556,8 +561,8 @@ fn without_any_of_its_protections_a_moving_slot_has_two_masters_or_lacks_a_write
     }
 }
 
-/// Searches within the limits that `HOLDFAST_MODEL` gives as `name=number`: `writes moves crashes`. `without=` takes the name of a
-/// protection to switch off.
+/// Searches within the limits that `HOLDFAST_MODEL` gives as `name=number`: `writes moves crashes`.
+/// `without=` takes the name of a protection to switch off.
 #[test]
 fn search_within_given_limits() {
     let Ok(given) = std::env::var("HOLDFAST_MODEL") else { return };

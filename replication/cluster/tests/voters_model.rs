@@ -1,10 +1,11 @@
-//! A model of the metadata group's votes, checked exhaustively: six nodes are killed, stopped, started again and replaced in every order, at
-//! every moment while votes move. The model calls the rules of holdfast-cluster themselves. As long as at most two nodes are killed before
-//! the votes have moved on, and half of the nodes live, the group must be able to decide, and every election must come to an end. When a
+//! A model of the metadata group's votes, checked exhaustively: six nodes are killed, stopped, started again
+//! and replaced in every order, at every moment while votes move. The model calls the rules of
+//! holdfast-cluster themselves. As long as at most two nodes are killed before the votes have moved on, and
+//! half of the nodes live, the group must be able to decide, and every election must come to an end. When a
 //! protection is switched off, that must fail.
 //!
-//! There are two sets of voters. The registry's decide whether a node has failed and grant leases. Raft's commit changes, and follow the
-//! registry's by joint consensus.
+//! There are two sets of voters. The registry's decide whether a node has failed and grant leases. Raft's
+//! commit changes, and follow the registry's by joint consensus.
 //!
 //! `cargo test -p holdfast-cluster --test voters_model -- --nocapture` prints the number of states.
 

@@ -1,5 +1,5 @@
-//! Measures what the metadata group and its feed send while nothing changes, and what a change of the registry, a failover and a new node cost:
-//! messages, and the time until every node has the result.
+//! Measures what the metadata group and its feed send while nothing changes, and what a change of the
+//! registry, a failover and a new node cost: messages, and the time until every node has the result.
 
 use holdfast_cluster::random::Random;
 use holdfast_cluster::{Change, NodeRecord, Registry};
@@ -103,7 +103,8 @@ fn cost(group: &mut Group, begin: impl FnOnce(&mut Group), is_done: impl Fn(&Reg
     Cost { sent: group.take_sent(), ms }
 }
 
-/// The number of a master that does not lead the metadata group. It is not the last one, whose epoch is the newest already.
+/// The number of a master that does not lead the metadata group. It is not the last one, whose epoch is the
+/// newest already.
 fn master_besides_leader(group: &Group, records: &[NodeRecord]) -> usize {
     let leader = group.leader();
     let mut masters = 0..records.len() / 2;

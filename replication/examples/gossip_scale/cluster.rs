@@ -39,7 +39,8 @@ pub fn records(count: usize, rng: &mut Random) -> Vec<NodeRecord> {
     (0..count).map(record).collect()
 }
 
-/// A registry in which the first half of the nodes are masters, and each other node replicates one of them on another machine.
+/// A registry in which the first half of the nodes are masters, and each other node replicates one of them on
+/// another machine.
 pub fn registry(records: &[NodeRecord]) -> Registry {
     let mut registry = Registry::default();
     let mut done = |change: Change| {
@@ -67,7 +68,8 @@ pub fn registry(records: &[NodeRecord]) -> Registry {
     registry
 }
 
-/// The same, and all members have reported their durations, the masters own the slots, and the metadata group is complete.
+/// The same, and all members have reported their durations, the masters own the slots, and the metadata group
+/// is complete.
 pub fn serving_registry(records: &[NodeRecord], node_timeout_ms: u64) -> Registry {
     let mut registry = registry(records);
     let mut done = |change: Change| {

@@ -1,5 +1,5 @@
-//! The metadata group of a cluster and the feed of all nodes outside it, in virtual time. Every node runs its real part (`member.rs`) on a
-//! simulated machine; the machines' network is simulated, too.
+//! The metadata group of a cluster and the feed of all nodes outside it, in virtual time. Every node runs its
+//! real part (`member.rs`) on a simulated machine; the machines' network is simulated, too.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -66,7 +66,8 @@ pub struct Group {
 }
 
 impl Group {
-    /// Starts all nodes of a cluster that was stopped when it had this registry. Returns when all of them know the new leader.
+    /// Starts all nodes of a cluster that was stopped when it had this registry. Returns when all of them
+    /// know the new leader.
     ///
     /// # Panics
     /// When they elect none.
@@ -165,7 +166,8 @@ impl Group {
         self.order(node, Order::Propose(change));
     }
 
-    /// A node without a cluster joins this one through a member. That member has it admitted, and then tells it whom it can ask.
+    /// A node without a cluster joins this one through a member. That member has it admitted, and then tells
+    /// it whom it can ask.
     pub fn join(&mut self, through: usize, node: NodeRecord) {
         let joining = self.start_node(node.clone(), None);
         self.joining = Some((joining, through));

@@ -1,5 +1,5 @@
-//! One node's part in the metadata group and its feed, as the node's driver runs it: Raft, its log, and the connections to other nodes are the
-//! real ones.
+//! One node's part in the metadata group and its feed, as the node's driver runs it: Raft, its log, and the
+//! connections to other nodes are the real ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -48,7 +48,8 @@ impl Past {
         Self { registry: Arc::new(registry.clone()), snapshot }
     }
 
-    /// Writes it to the disk of a node: what Raft has brought to a member of the group, and what another node was told.
+    /// Writes it to the disk of a node: what Raft has brought to a member of the group, and what another node
+    /// was told.
     async fn write(&self, directory: &Path, node: NodeId) -> Result<(), GroupError> {
         let mut store = LogStore::open(directory, BootId::default())?;
         let group = Group { cluster: self.registry.cluster, founder: false };
@@ -87,8 +88,8 @@ pub struct Start {
     pub node_timeout_ms: u64,
 }
 
-/// Runs until the sender of the orders is dropped. Then all tasks and connections end at once, as those of a killed process do. `report`
-/// gets what the group has decided, as far as this node knows.
+/// Runs until the sender of the orders is dropped. Then all tasks and connections end at once, as those of a
+/// killed process do. `report` gets what the group has decided, as far as this node knows.
 pub async fn run(start: Start, orders: mpsc::UnboundedReceiver<Order>, report: impl Fn(GroupState)) {
     let tasks = LocalSet::new();
     tasks.run_until(take_part(start, orders, report)).await;
@@ -115,7 +116,8 @@ async fn take_part(start: Start, mut orders: mpsc::UnboundedReceiver<Order>, rep
             order = orders.recv() => match order {
                 Some(Order::Propose(change)) => {
                     let group = group.clone();
-                    // The registry shows whether the change was made. The core proposes again what is still needed.
+                    // The registry shows whether the change was made. The core proposes again what is still
+                    // needed.
                     platform::spawn(async move { group.propose(change).await.ok() });
                 }
                 Some(Order::Gossip(header)) => group.on_gossip(&header),

@@ -1,7 +1,8 @@
-//! Runs many cluster cores in one process. Messages take a few milliseconds, and the network can be cut in two. Without a metadata group the
-//! registry never changes, and no node owns a slot, so that no node that comes back has to be replaced first. With one, the masters own all
-//! slots, and failed ones are replaced. Everything follows from one seed. This world is simpler than the core's own test world, so that a
-//! thousand nodes fit.
+//! Runs many cluster cores in one process. Messages take a few milliseconds, and the network can be cut in
+//! two. Without a metadata group the registry never changes, and no node owns a slot, so that no node that
+//! comes back has to be replaced first. With one, the masters own all slots, and failed ones are replaced.
+//! Everything follows from one seed. This world is simpler than the core's own test world, so that a thousand
+//! nodes fit.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -214,8 +215,8 @@ impl World {
         self.group.as_ref().expect("a world with a group")
     }
 
-    /// Cuts whole machines off: at most `share` per cent of the nodes, with fewer than half of the voters. Returns the number of nodes cut
-    /// off.
+    /// Cuts whole machines off: at most `share` per cent of the nodes, with fewer than half of the voters.
+    /// Returns the number of nodes cut off.
     pub fn cut_off(&mut self, share: usize) -> usize {
         let voters_max = (self.registry.voters.len() - 1) / 2;
         let mut zones: Vec<Zone> = self.nodes.iter().map(|node| node.record.zone.clone()).collect();
@@ -250,7 +251,8 @@ impl World {
     /// Ends the measurement and returns what was counted.
     pub fn counted(&mut self) -> Traffic {
         let mut counted = self.counting.take().unwrap_or_default();
-        // On a busy machine this thread had the processor only for a part of the time, inside `step` as well as outside.
+        // On a busy machine this thread had the processor only for a part of the time, inside `step` as well
+        // as outside.
         let (since, cpu) = self.counting_since;
         let share = (cpu_time() - cpu).as_secs_f64() / since.elapsed().as_secs_f64().max(1e-9);
         counted.cpu = counted.cpu.mul_f64(share.min(1.0));
@@ -293,7 +295,8 @@ impl World {
         }
     }
 
-    /// Lets time pass until `done`, which is checked every 10 ms. Returns the time that it took, or `None` after `at_most_ms`.
+    /// Lets time pass until `done`, which is checked every 10 ms. Returns the time that it took, or `None`
+    /// after `at_most_ms`.
     pub fn run_until(&mut self, at_most_ms: u64, done: impl Fn(&Self) -> bool) -> Option<u64> {
         let since_ms = self.now_ms;
         while self.now_ms - since_ms < at_most_ms {

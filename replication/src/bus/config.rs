@@ -38,7 +38,8 @@ pub struct BusConfig {
 /// Gets a connection on which the server of another node asks this one to run commands.
 pub type AcceptServer = Arc<dyn Fn(BusConnection) + Send + Sync>;
 
-/// What the bus calls in this node's server. The calls come from threads of the bus, so they must return at once.
+/// What the bus calls in this node's server. The calls come from threads of the bus, so they must return at
+/// once.
 pub struct ServerCallbacks {
     /// Holds clients' writes during a handover, or lets them go on.
     pub hold_writes: HoldWrites,

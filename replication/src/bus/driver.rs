@@ -1,5 +1,5 @@
-//! Feeds the cluster core with events and carries out what it decides. The driver owns the sockets and the clock and decides nothing
-//! itself. Its duties are listed in the documentation of [`holdfast_cluster`].
+//! Feeds the cluster core with events and carries out what it decides. The driver owns the sockets and the
+//! clock and decides nothing itself. Its duties are listed in the documentation of [`holdfast_cluster`].
 
 use std::collections::BTreeSet;
 use std::io;
@@ -105,8 +105,8 @@ pub struct Driver {
     stream: ShardStream,
     /// Reports of the task that carries out orders of the stream.
     done: mpsc::UnboundedReceiver<Done>,
-    /// The thread that sends and receives the log. Its tasks may wait for the disk or for a lock. Gossip, the metadata group and leases run
-    /// on the bus's own thread, so that they never wait for those.
+    /// The thread that sends and receives the log. Its tasks may wait for the disk or for a lock. Gossip, the
+    /// metadata group and leases run on the bus's own thread, so that they never wait for those.
     stream_thread: platform::OwnThread,
     pubsub: PubSub,
     accept_server: AcceptServer,
@@ -131,7 +131,8 @@ pub struct Driver {
     is_changing_in_sync: bool,
     /// Requests that wait until this replica is out of the in-sync set.
     leave_requests: LeaveRequests,
-    /// This node is to lead, but its data may lack acknowledged writes. An election among the in-sync set has to come first.
+    /// This node is to lead, but its data may lack acknowledged writes. An election among the in-sync set has
+    /// to come first.
     needs_election: Option<(ShardId, Epoch)>,
     /// Clients that wait for the outcome of a CLUSTER MEET.
     pending_meets: Vec<(Target, Answer)>,
@@ -418,7 +419,8 @@ impl Driver {
         self.step(input).await;
     }
 
-    /// Does one step of the core and carries out its outputs. Returns the core's answer to the input, if it has one.
+    /// Does one step of the core and carries out its outputs. Returns the core's answer to the input, if it
+    /// has one.
     async fn step(&mut self, input: Input) -> Option<Result<(), holdfast_cluster::Refusal>> {
         let out = self.cluster.step(platform::now_ms(), input);
         let Outputs {
@@ -435,7 +437,8 @@ impl Driver {
         } = out;
         self.group.set_cut_off(is_cut_off);
         self.next_tick_ms = self.next_tick_ms.min(wake_at_ms);
-        // Its successor serves as soon as the cluster has removed this node, without waiting for the lease to run out.
+        // Its successor serves as soon as the cluster has removed this node, without waiting for the lease to
+        // run out.
         self.status.set_lease_until(if self.is_resetting { 0 } else { lease_until_ms });
         if let Some(view) = view {
             self.publish(view);
@@ -486,7 +489,8 @@ impl Driver {
         self.status.publish(view);
     }
 
-    /// Proposes a change for the core. A refusal means that another node was faster. The core proposes again what is still needed.
+    /// Proposes a change for the core. A refusal means that another node was faster. The core proposes again
+    /// what is still needed.
     fn propose_for_core(&self, change: Change) {
         let group = self.group.clone();
         platform::spawn(async move {

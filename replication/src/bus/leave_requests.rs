@@ -40,7 +40,8 @@ impl LeaveRequests {
         self.0.is_empty()
     }
 
-    /// Takes out the requests that need not wait any longer: all of them when the replica is out of the set, else those whose time is up.
+    /// Takes out the requests that need not wait any longer: all of them when the replica is out of the set,
+    /// else those whose time is up.
     pub fn take_decided(&mut self, is_in_set: bool, now_ms: u64) -> Vec<LeaveRequest> {
         self.0.extract_if(.., |request| !is_in_set || now_ms >= request.give_up_ms).collect()
     }

@@ -1,5 +1,5 @@
-//! The bus of one node: its thread, its port, and the driver that connects the cluster core to the rest of the node. Modules in layer order,
-//! lowest first.
+//! The bus of one node: its thread, its port, and the driver that connects the cluster core to the rest of
+//! the node. Modules in layer order, lowest first.
 
 /// How a node takes part in its cluster, what its bus calls in its server, and why the bus does not start.
 pub mod config;
@@ -19,11 +19,12 @@ pub use crate::stream::role::HoldWrites;
 pub use config::{BusConfig, ServerCallbacks, StartError};
 use driver::Driver;
 
-/// Starts the bus on its own thread. Returns when the node knows its cluster (or has founded one) and listens. Until the cluster has
-/// decided that this node is a master, no command can change its slots.
+/// Starts the bus on its own thread. Returns when the node knows its cluster (or has founded one) and
+/// listens. Until the cluster has decided that this node is a master, no command can change its slots.
 ///
 /// # Errors
-/// When the metadata group's log cannot be used, or the configuration does not fit the data directory. The bus does not run then.
+/// When the metadata group's log cannot be used, or the configuration does not fit the data directory. The
+/// bus does not run then.
 pub fn start(config: BusConfig, store: Arc<Store>, callbacks: ServerCallbacks) -> Result<Handle, StartError> {
     let runtime = platform::runtime()?;
     let (started, start) = std::sync::mpsc::sync_channel(1);

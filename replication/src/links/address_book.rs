@@ -1,6 +1,7 @@
-//! Where members are. All tasks that dial share one book. A member is known by its id, which it proves in each hello; an address is only where it was
-//! last found. The registry has the addresses that a majority of the voters agreed on. If a member is not there any more, it is dialed where it,
-//! or another member, says that it is.
+//! Where members are. All tasks that dial share one book. A member is known by its id, which it proves in
+//! each hello; an address is only where it was last found. The registry has the addresses that a majority of
+//! the voters agreed on. If a member is not there any more, it is dialed where it, or another member, says
+//! that it is.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -61,9 +62,9 @@ impl Entry {
         }
     }
 
-    /// Decides where the member is dialed after it was said to be at `place`: there, unless it answers at another place. So a copy of its
-    /// directory that is started elsewhere does not take its place while it lives. Returns whether the connection to it should be made anew,
-    /// to see whether it still answers.
+    /// Decides where the member is dialed after it was said to be at `place`: there, unless it answers at
+    /// another place. So a copy of its directory that is started elsewhere does not take its place while it
+    /// lives. Returns whether the connection to it should be made anew, to see whether it still answers.
     fn hear(&mut self, place: SocketAddr) -> bool {
         if self.places.contains(&place) {
             return false; // It is tried in its turn.
@@ -81,8 +82,9 @@ fn recorded_bus(address: &NodeAddress) -> Option<SocketAddr> {
 }
 
 impl AddressBook {
-    /// Takes over the registry's nodes and drops all others, except those that the registry forgot lately. They still have to be told that
-    /// they were forgotten, and the connection for that may have to be dialed again.
+    /// Takes over the registry's nodes and drops all others, except those that the registry forgot lately.
+    /// They still have to be told that they were forgotten, and the connection for that may have to be dialed
+    /// again.
     pub fn follow(&self, registry: &Registry) {
         let is_known = |node: &NodeId| registry.nodes.contains_key(node) || registry.forgotten.contains(node);
         self.0.write().retain(|node, _| is_known(node));
@@ -127,8 +129,9 @@ impl AddressBook {
         }
     }
 
-    /// A node could not be reached there, or does not answer any more: the next of its places is tried. Returns whether it was there the last time
-    /// that it answered, so that a host that refuses connections shows that its process has ended.
+    /// A node could not be reached there, or does not answer any more: the next of its places is tried.
+    /// Returns whether it was there the last time that it answered, so that a host that refuses connections
+    /// shows that its process has ended.
     pub fn note_failure(&self, node: NodeId, place: SocketAddr) -> bool {
         let mut book = self.0.write();
         let Some(entry) = book.get_mut(&node) else { return true };

@@ -29,8 +29,8 @@ pub struct Common {
     pub refusals: Mutex<Refusals>,
     /// The places for connections that have not proved the secret yet.
     pub pending_hellos: PendingHellos,
-    /// The task that reads each peer's gossip, whichever listener accepted it. A newer connection replaces an older one, which may be dead
-    /// without this node noticing.
+    /// The task that reads each peer's gossip, whichever listener accepted it. A newer connection replaces an
+    /// older one, which may be dead without this node noticing.
     pub newest_readers: Mutex<BTreeMap<NodeId, AbortHandle>>,
 }
 

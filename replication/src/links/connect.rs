@@ -1,4 +1,5 @@
-//! Dials one node for one purpose. Gossip, the metadata group, the log stream and slot transfers all use this.
+//! Dials one node for one purpose. Gossip, the metadata group, the log stream and slot transfers all use
+//! this.
 
 use std::io;
 use std::net::SocketAddr;
@@ -45,7 +46,8 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
-    /// Whether the node's process is not there: its host answered that no process listens on the port, or another node answers there.
+    /// Whether the node's process is not there: its host answered that no process listens on the port, or
+    /// another node answers there.
     pub fn is_refusal(&self) -> bool {
         match self {
             Self::Connect { error, .. } => error.kind() == io::ErrorKind::ConnectionRefused,
@@ -53,7 +55,8 @@ impl ConnectError {
         }
     }
 
-    /// Whether another attempt would fail in the same way: no process listens there, or this node and the one there do not fit together.
+    /// Whether another attempt would fail in the same way: no process listens there, or this node and the one
+    /// there do not fit together.
     pub fn is_final(&self) -> bool {
         use HelloError::{Myself, Secret, Version};
         self.is_refusal()
@@ -61,8 +64,8 @@ impl ConnectError {
     }
 }
 
-/// Connects and does the hello. `dialed` is the node that should answer, if that is known. Returns the connection with this node's own
-/// address on it.
+/// Connects and does the hello. `dialed` is the node that should answer, if that is known. Returns the
+/// connection with this node's own address on it.
 ///
 /// # Errors
 /// When no node answers, or one that does not know the secret, or another one than `dialed`.

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use crate::wire::hello::Identity;
 use crate::wire::secrets::Secrets;
 
-/// This node's id and secrets for hellos, shared by all tasks that dial or listen. CLUSTER RESET HARD changes it, and
-/// CONFIG SET requirepass.
+/// This node's id and secrets for hellos, shared by all tasks that dial or listen. CLUSTER RESET HARD changes
+/// it, and CONFIG SET requirepass.
 #[derive(Clone)]
 pub struct SharedIdentity(Arc<Mutex<Identity>>);
 

@@ -86,7 +86,8 @@ async fn accept_hello(common: &Common, stream: TcpStream, from: SocketAddr) -> O
             if let HelloError::Secret { claimed, .. } = &error {
                 common.refusals.lock().note_other_secret(*claimed);
             }
-            // Not logged as a warning: the dialing side logs that a node dialed itself, and a peer that hangs up may only test the port.
+            // Not logged as a warning: the dialing side logs that a node dialed itself, and a peer that hangs
+            // up may only test the port.
             let quiet = matches!(error, HelloError::Myself | HelloError::HungUp);
             if !quiet && common.refusals.lock().note_refused(from.ip(), error.claimed()) {
                 tracing::warn!(%error, from = %from.ip(), "a connection to the bus is refused; logged once for each peer");

@@ -1,6 +1,7 @@
-//! The bus's connections: this node listens, dials, and reads what arrives. This module knows no rule of the cluster: the driver decides
-//! which message goes to which node. A node sends gossip over the connection that it dialed and receives it over the one that the
-//! other node dialed, so that each side notices a broken path by itself.
+//! The bus's connections: this node listens, dials, and reads what arrives. This module knows no rule of the
+//! cluster: the driver decides which message goes to which node. A node sends gossip over the connection that
+//! it dialed and receives it over the one that the other node dialed, so that each side notices a broken path
+//! by itself.
 //!
 //! Modules in layer order, lowest first.
 
@@ -56,8 +57,8 @@ pub struct Links {
 }
 
 impl Links {
-    /// Starts to listen; call it within the bus's runtime. `events` should be bounded, so that a slow driver slows its peers down. Hellos
-    /// from `members` have priority over those from strangers.
+    /// Starts to listen; call it within the bus's runtime. `events` should be bounded, so that a slow driver
+    /// slows its peers down. Hellos from `members` have priority over those from strangers.
     pub fn open(
         me: SharedIdentity,
         members: AddressBook,
@@ -72,7 +73,8 @@ impl Links {
         Self { common, to_nodes: BTreeMap::new(), to_addresses: BTreeMap::new(), _listening: listening }
     }
 
-    /// Sends to the member `node`, which should be at `address`. A message that cannot be sent soon is dropped.
+    /// Sends to the member `node`, which should be at `address`. A message that cannot be sent soon is
+    /// dropped.
     pub fn send_to_node(&mut self, node: NodeId, address: SocketAddr, message: Message) {
         let Some(bytes) = bytes_of(message) else { return };
         let moved = self.to_nodes.get(&node).is_some_and(|link| link.address() != address);
@@ -102,7 +104,8 @@ impl Links {
         self.to_addresses.entry(address).or_insert_with(|| Outgoing::dial(common.clone(), address, None));
     }
 
-    /// Drops the connection to a node, which may be dead without this node noticing. The next message dials again.
+    /// Drops the connection to a node, which may be dead without this node noticing. The next message dials
+    /// again.
     pub fn drop_link(&mut self, node: NodeId) {
         self.to_nodes.remove(&node);
     }
@@ -112,7 +115,8 @@ impl Links {
         self.to_nodes.retain(|node, _| is_member(*node));
     }
 
-    /// How many members refuse this node or were refused by it, most likely because their `cluster-secret` is another one.
+    /// How many members refuse this node or were refused by it, most likely because their `cluster-secret` is
+    /// another one.
     pub fn refused_nodes(&self, is_member: impl Fn(NodeId) -> bool) -> usize {
         self.common.refusals.lock().nodes_with_other_secret().filter(|node| is_member(*node)).count()
     }

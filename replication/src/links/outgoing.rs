@@ -1,4 +1,5 @@
-//! Sends gossip to one destination. Messages that cannot be sent soon are dropped, since later ones carry newer state.
+//! Sends gossip to one destination. Messages that cannot be sent soon are dropped, since later ones carry
+//! newer state.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,8 +19,8 @@ use crate::wire::secrets::Secrets;
 
 /// At most this many messages wait; further ones are dropped.
 const QUEUE_LENGTH: usize = 64;
-/// First pause after a failed dial; it doubles up to the longest. A node that comes back receives answers only when the others have
-/// dialed it again, and it serves nothing until a majority has answered.
+/// First pause after a failed dial; it doubles up to the longest. A node that comes back receives answers
+/// only when the others have dialed it again, and it serves nothing until a majority has answered.
 const BACKOFF_MS: u64 = 50;
 const BACKOFF_MAX_MS: u64 = 200;
 /// A connection that ended is dialed again after at most this time.
@@ -36,7 +37,8 @@ pub struct Outgoing {
 }
 
 impl Outgoing {
-    /// Dials, and dials again when the connection breaks. Without a `node` it ends when there was nothing to send for a while.
+    /// Dials, and dials again when the connection breaks. Without a `node` it ends when there was nothing to
+    /// send for a while.
     pub(super) fn dial(common: Arc<Common>, address: SocketAddr, node: Option<NodeId>) -> Self {
         let (queue, queued) = mpsc::channel(QUEUE_LENGTH);
         let waiting_bytes = Arc::new(AtomicUsize::new(0));
@@ -158,7 +160,8 @@ impl GossipSender {
                 return;
             }
             if was_up {
-                // Soon, so that it shows at once if the other process has ended: then its host refuses the next connection.
+                // Soon, so that it shows at once if the other process has ended: then its host refuses the
+                // next connection.
                 platform::sleep_ms(fastrand::u64(1..=AGAIN_MS_MAX)).await;
             } else {
                 platform::sleep_ms(pause_ms + fastrand::u64(..pause_ms)).await;
@@ -171,7 +174,8 @@ impl GossipSender {
         }
     }
 
-    /// Sends queued messages until the connection breaks. Returns whether the task should end because there is nothing more to send.
+    /// Sends queued messages until the connection breaks. Returns whether the task should end because there
+    /// is nothing more to send.
     async fn send_queued(
         &mut self,
         connection: BusConnection,
@@ -219,8 +223,8 @@ impl GossipSender {
         }
     }
 
-    /// Logs a failed dial. An absent node is normal, since gossip handles it. A node that refuses this one needs the operator, so that is
-    /// logged as a warning, once.
+    /// Logs a failed dial. An absent node is normal, since gossip handles it. A node that refuses this one
+    /// needs the operator, so that is logged as a warning, once.
     fn log_failed_dial(&self, error: &ConnectError) {
         if let ConnectError::Hello { error: HelloError::Secret { claimed, .. }, .. } = error {
             self.common.refusals.lock().note_other_secret(*claimed);

@@ -1,4 +1,5 @@
-//! What can go wrong while two nodes talk on a connection: the errors that all kinds of connections have in common.
+//! What can go wrong while two nodes talk on a connection: the errors that all kinds of connections have in
+//! common.
 
 use bytes::Bytes;
 
@@ -7,8 +8,8 @@ use crate::platform;
 use crate::wire::body::BodyError;
 use crate::wire::frame::FrameError;
 
-/// Why a conversation with another node did not begin, or ended early. An error type of one kind of connection contains this one, and
-/// adds its own cases.
+/// Why a conversation with another node did not begin, or ended early. An error type of one kind of
+/// connection contains this one, and adds its own cases.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerError {
     /// No registry has its address.
@@ -37,8 +38,8 @@ pub enum PeerError {
     UnexpectedMessage(&'static str),
 }
 
-/// Limits how long a peer may be silent, for a task that waits for other things besides. It drops [`SilenceLimit::next_body`] when one of
-/// them happens and calls it again, and the peer's time goes on.
+/// Limits how long a peer may be silent, for a task that waits for other things besides. It drops
+/// [`SilenceLimit::next_body`] when one of them happens and calls it again, and the peer's time goes on.
 pub struct SilenceLimit {
     timeout_ms: u64,
     /// Since when this node waits for a message; `None` while it works on the last one.
@@ -67,8 +68,8 @@ impl SilenceLimit {
     }
 }
 
-/// The body of the next message on a connection, if it arrives within `timeout_ms`. Nothing is lost when the call is dropped before it is
-/// done.
+/// The body of the next message on a connection, if it arrives within `timeout_ms`. Nothing is lost when the
+/// call is dropped before it is done.
 ///
 /// # Errors
 /// When the connection fails or ends, or the time is up.

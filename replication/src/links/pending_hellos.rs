@@ -1,5 +1,6 @@
-//! Limits the connections that have not proved the secret yet. When all places are taken, a new connection does not wait: another one
-//! that is still in its hello is closed in its place. So an attacker cannot keep a node out by connecting and staying silent.
+//! Limits the connections that have not proved the secret yet. When all places are taken, a new connection
+//! does not wait: another one that is still in its hello is closed in its place. So an attacker cannot keep a
+//! node out by connecting and staying silent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -25,7 +26,8 @@ struct Inner {
     /// By order of arrival.
     pending_hellos: BTreeMap<u64, PendingHello>,
     next: u64,
-    /// Addresses from which a node has proved the secret. Where addresses are translated they differ from the announced ones.
+    /// Addresses from which a node has proved the secret. Where addresses are translated they differ from the
+    /// announced ones.
     proved: BTreeSet<IpAddr>,
 }
 
@@ -49,7 +51,8 @@ impl PendingHellos {
         Self { inner: Arc::default(), members }
     }
 
-    /// Gives a place to a new connection from this address, and takes one away from another connection if there are too many.
+    /// Gives a place to a new connection from this address, and takes one away from another connection if
+    /// there are too many.
     pub fn enter(&self, from: IpAddr) -> HelloPlace {
         let (keeps, lost) = oneshot::channel();
         let mut inner = self.inner.lock();
@@ -65,8 +68,8 @@ impl PendingHellos {
         HelloPlace { pending_hellos: self.clone(), number, lost }
     }
 
-    /// The connection to close: one from a stranger before one from a known node; then one from the address with the most connections;
-    /// then the oldest of that address.
+    /// The connection to close: one from a stranger before one from a known node; then one from the address
+    /// with the most connections; then the oldest of that address.
     fn connection_to_close(&self, inner: &Inner) -> Option<u64> {
         let mut by_address: BTreeMap<IpAddr, (usize, u64)> = BTreeMap::new();
         for (number, hello) in &inner.pending_hellos {

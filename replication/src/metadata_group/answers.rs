@@ -15,7 +15,8 @@ use crate::wire::metadata::{Answer, Question, Request};
 use super::run::{Run, WriteOutcome};
 use super::{forgotten, proposals};
 
-/// Answers one request after the other until the connection ends. `run` returns this node's present run of Raft, if it is in a group.
+/// Answers one request after the other until the connection ends. `run` returns this node's present run of
+/// Raft, if it is in a group.
 pub async fn serve(run: impl Fn() -> Option<Arc<Run>>, connection: BusConnection) {
     let BusConnection { peer, start, mut reader, mut writer } = connection;
     let talk = async {
@@ -96,13 +97,14 @@ async fn news(run: &Run, having: &Having) -> Answer {
     let until_ms = platform::now_ms() + run.settings.feed_pause_ms();
     loop {
         let registry = state.borrow_and_update().registry.clone();
-        // In a small cluster the leader sends the registry to all nodes through Raft. Only a node that it does not reach stays behind.
+        // In a small cluster the leader sends the registry to all nodes through Raft. Only a node that it
+        // does not reach stays behind.
         let is_behind = having.version > 0 && having.version < registry.version;
         if registry.standbys.is_none() && !is_behind {
             return Answer::NotFed;
         }
-        // A node that is fed itself does not pass on who leads. Otherwise two such nodes could go on telling each other of a leader
-        // that has failed.
+        // A node that is fed itself does not pass on who leads. Otherwise two such nodes could go on telling
+        // each other of a leader that has failed.
         let leader = run.leader().filter(|_| !run.feed.is_fed() && run.has_leader());
         if let Some(news) = run.feed.news_for(having, leader) {
             return Answer::News(Box::new(news));

@@ -1,9 +1,10 @@
-//! Decides when this node stands for election: only if a majority of voters has not heard from a leader lately either. So a node that was
-//! cut off for a while, or has a bad connection, does not unseat a leader that all others hear. (openraft 0.9 has no such pre-vote; its own
-//! elections are off.)
+//! Decides when this node stands for election: only if a majority of voters has not heard from a leader
+//! lately either. So a node that was cut off for a while, or has a bad connection, does not unseat a leader
+//! that all others hear. (openraft 0.9 has no such pre-vote; its own elections are off.)
 //!
-//! A leader counts as gone when it has been silent for a while. It counts as gone at once when its host refuses connections: then its
-//! process has ended, and a shard whose master ended with it waits for the next leader.
+//! A leader counts as gone when it has been silent for a while. It counts as gone at once when its host
+//! refuses connections: then its process has ended, and a shard whose master ended with it waits for the next
+//! leader.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,19 +23,20 @@ use crate::wire::metadata::{Answer, Question, TypeConfig};
 
 /// Longest pause between two checks whether there is a leader.
 const LOOK_MS_MAX: u64 = 100;
-/// After the leader's process has ended, members stand for election one after the other, each this much later than the one before it, so
-/// that they do not take each other's votes.
+/// After the leader's process has ended, members stand for election one after the other, each this much later
+/// than the one before it, so that they do not take each other's votes.
 const TURN_MS: u64 = 150;
 /// Pause between two checks whether it is this node's turn.
 const TURN_LOOK_MS: u64 = 20;
 /// A leader's last messages may be read up to this much later than its process is known to have ended.
 const LATE_MESSAGES_MS: u64 = 500;
-/// Time that a candidate gets to win, since votes are synced to disks. It doubles after each failure, up to the longest.
+/// Time that a candidate gets to win, since votes are synced to disks. It doubles after each failure, up to
+/// the longest.
 const CANDIDATE_MS: u64 = 300;
 const CANDIDATE_MS_MAX: u64 = 3000;
 
-/// When this node last heard from a leader, and whether that leader's process has ended. The second part says that most voters do not
-/// answer this node.
+/// When this node last heard from a leader, and whether that leader's process has ended. The second part says
+/// that most voters do not answer this node.
 #[derive(Clone, Default)]
 pub struct LeaderWatch(Arc<Mutex<LastLeader>>, Arc<AtomicBool>);
 
@@ -101,7 +103,8 @@ impl LeaderWatch {
         now_ms >= last.voted_until_ms && now_ms.saturating_sub(last.heard_ms) >= silent_ms
     }
 
-    /// Whether there may be a leader, as far as this node knows: it leads with a majority itself, or has heard from a leader lately.
+    /// Whether there may be a leader, as far as this node knows: it leads with a majority itself, or has
+    /// heard from a leader lately.
     pub fn may_have_leader(&self, metrics: &Metrics, settings: Settings) -> bool {
         if metrics.current_leader == Some(metrics.id) {
             return metrics.millis_since_quorum_ack.is_some_and(|ms| ms < settings.lease_ms());
@@ -129,8 +132,8 @@ pub async fn follow(
         let may_lead = leader_watch.may_lead();
         // Without heartbeats the others elect another leader.
         raft.runtime_config().heartbeat(may_lead);
-        // Off while this node does not lead. Raft's own elections follow each other at once: on slow disks a candidate would stand again
-        // before it has the votes.
+        // Off while this node does not lead. Raft's own elections follow each other at once: on slow disks a
+        // candidate would stand again before it has the votes.
         raft.runtime_config().elect(leads && may_lead);
         if leader_watch.may_have_leader(&now, settings) {
             candidate_ms = CANDIDATE_MS;

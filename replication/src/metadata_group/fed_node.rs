@@ -1,9 +1,10 @@
-//! Decides for a node outside the metadata group which member of it to ask for news, and checks what it is told. The node asks one member, its
-//! feeder, again and again. The feeder answers as soon as something has changed. Gossip shows whether other nodes have a newer registry: a node
-//! that stays behind asks the node that has it, and changes its feeder.
+//! Decides for a node outside the metadata group which member of it to ask for news, and checks what it is
+//! told. The node asks one member, its feeder, again and again. The feeder answers as soon as something has
+//! changed. Gossip shows whether other nodes have a newer registry: a node that stays behind asks the node
+//! that has it, and changes its feeder.
 //!
-//! This module has no socket and no clock. A node in the group uses it, too, but asks no other node while Raft brings it
-//! everything.
+//! This module has no socket and no clock. A node in the group uses it, too, but asks no other node while
+//! Raft brings it everything.
 
 use std::sync::Arc;
 
@@ -16,7 +17,8 @@ use super::publisher::{Decided, GroupState};
 use super::settings::Settings;
 use crate::wire::feed::{Having, News, digest};
 
-/// A node is behind when another one has had a newer registry for this time. Its feeder should have told it within a few milliseconds.
+/// A node is behind when another one has had a newer registry for this time. Its feeder should have told it
+/// within a few milliseconds.
 const BEHIND_MS: u64 = 200;
 /// Pause after a question that was not answered.
 const RETRY_MS: u64 = 100;
@@ -185,7 +187,8 @@ impl FedNode {
         let registry = delta.and_then(|delta| delta.apply_to(&newest.state.registry));
         let is_older = |registry: &Registry| registry.version < newest.state.registry.version;
         if let Some(registry) = registry.filter(|registry| !is_older(registry)) {
-            // What was taken as a whole is as good as the feeder's own, even if another version writes it in another way.
+            // What was taken as a whole is as good as the feeder's own, even if another version writes it in
+            // another way.
             self.is_wrong = !is_whole && digest(&registry) != wanted;
             if self.is_wrong {
                 self.times_wrong += 1;
@@ -212,7 +215,8 @@ impl FedNode {
         self.not_before_ms = now_ms + RETRY_MS + self.random.below(RETRY_MS as usize) as u64;
     }
 
-    /// Notes that the asked node feeds no other node, because the leader sends the registry to all through Raft.
+    /// Notes that the asked node feeds no other node, because the leader sends the registry to all through
+    /// Raft.
     pub fn on_refusal(&mut self, now_ms: u64) {
         (self.asked, self.feeder, self.ahead) = (None, None, None);
         self.not_before_ms = now_ms + self.patience_ms();

@@ -1,6 +1,6 @@
-//! Feeds this node while it is outside the metadata group: asks members of the group for news, publishes the answers, and keeps the registry on
-//! disk. After a restart it begins with the copy on its disk, which may be old: the voters grant no lease to a master that does not know its
-//! shard's newest state.
+//! Feeds this node while it is outside the metadata group: asks members of the group for news, publishes the
+//! answers, and keeps the registry on disk. After a restart it begins with the copy on its disk, which may be
+//! old: the voters grant no lease to a master that does not know its shard's newest state.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -43,7 +43,8 @@ impl Feed {
                 let state = GroupState { registry: fed.registry, ..GroupState::default() };
                 publisher.set_fed(Decided { state, entry: fed.entry });
             } else {
-                // The node joined the cluster and was stopped before it had the registry. It knows whom to ask.
+                // The node joined the cluster and was stopped before it had the registry. It knows whom to
+                // ask.
                 clients.book.learn(fed.registry.nodes.values());
             }
         }
@@ -62,7 +63,8 @@ impl Feed {
         }
     }
 
-    /// The answer to a node that has this; `None` while nothing is new for it. `leader` is the leader of which this node has heard lately.
+    /// The answer to a node that has this; `None` while nothing is new for it. `leader` is the leader of
+    /// which this node has heard lately.
     pub fn news_for(&self, having: &Having, leader: Option<NodeId>) -> Option<News> {
         self.feeder.lock().news_for(having, &self.newest(leader))
     }

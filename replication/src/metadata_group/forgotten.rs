@@ -1,5 +1,6 @@
-//! Asks other members whether the cluster has forgotten this node. If the node was away for long, the group has removed it from Raft's
-//! membership. Then no leader sends to it any more, and its own registry still contains it.
+//! Asks other members whether the cluster has forgotten this node. If the node was away for long, the group
+//! has removed it from Raft's membership. Then no leader sends to it any more, and its own registry still
+//! contains it.
 
 use std::time::Duration;
 
@@ -19,8 +20,8 @@ pub fn has_forgotten(registry: &Registry, node: NodeId, version: u64) -> bool {
     registry.is_founded() && registry.version >= version && !registry.nodes.contains_key(&node)
 }
 
-/// Asks other members in `registry`, voters first, whether this node was forgotten since. One that says so is enough, because a registry
-/// contains only committed changes.
+/// Asks other members in `registry`, voters first, whether this node was forgotten since. One that says so is
+/// enough, because a registry contains only committed changes.
 pub async fn ask_members(run: &Run, registry: &Registry) -> bool {
     let me = run.identity.node;
     let others = registry.nodes.keys().filter(|node| !registry.voters.contains(node));

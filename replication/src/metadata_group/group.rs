@@ -39,8 +39,8 @@ struct Shared {
 pub struct MetadataGroup(Arc<Shared>);
 
 impl MetadataGroup {
-    /// Opens the group's log in `directory` and continues as the member it was. With a fresh directory, call [`Self::found_cluster`] or
-    /// [`Self::join`] next. Must be called within the bus's runtime.
+    /// Opens the group's log in `directory` and continues as the member it was. With a fresh directory, call
+    /// [`Self::found_cluster`] or [`Self::join`] next. Must be called within the bus's runtime.
     ///
     /// # Errors
     /// When the log is damaged or cannot be read. The error names the place.
@@ -74,7 +74,8 @@ impl MetadataGroup {
         if let Some(group) = group {
             let run = this.start(store, group.cluster, identity).await?;
             if group.founder {
-                // The log may hold the registry only in entries of which this node does not know yet that they are committed.
+                // The log may hold the registry only in entries of which this node does not know yet that
+                // they are committed.
                 let soon = Duration::from_millis(settings.lease_ms());
                 let mut group_state = this.watch();
                 run.wait(soon, |_| group_state.borrow_and_update().registry.is_founded()).await;
@@ -100,7 +101,8 @@ impl MetadataGroup {
         self.0.run.lock().clone()
     }
 
-    /// Leaves the present group, if any, and begins an empty log for another one. Both are durable when this returns.
+    /// Leaves the present group, if any, and begins an empty log for another one. Both are durable when this
+    /// returns.
     async fn begin(
         &self,
         store: &mut LogStore,
@@ -113,20 +115,22 @@ impl MetadataGroup {
         self.start(store.clone(), group.cluster, identity).await
     }
 
-    /// The cluster whose group this is. `None` in a fresh directory, and when founding was interrupted: then call [`Self::found_cluster`].
+    /// The cluster whose group this is. `None` in a fresh directory, and when founding was interrupted: then
+    /// call [`Self::found_cluster`].
     pub fn cluster(&self) -> Option<ClusterId> {
         let run = self.run()?;
         current_group(&run.store).map(|group| group.cluster)
     }
 
-    /// Whether this node was stopped while it founded a cluster: then there is no cluster yet, but its group's log has begun.
+    /// Whether this node was stopped while it founded a cluster: then there is no cluster yet, but its
+    /// group's log has begun.
     pub async fn is_half_founded(&self) -> bool {
         let group = self.0.store.lock().await.group();
         group.is_some_and(|group| group.founder) && self.cluster().is_none()
     }
 
-    /// Leaves the present group, if any, begins a new one with this node as its only voter, and founds the cluster. All of it is durable
-    /// when this returns.
+    /// Leaves the present group, if any, begins a new one with this node as its only voter, and founds the
+    /// cluster. All of it is durable when this returns.
     ///
     /// # Errors
     /// When it could not be written. This node is in no group then.
@@ -154,8 +158,8 @@ impl MetadataGroup {
         }
     }
 
-    /// Leaves the present group durably and joins that of `cluster`, without any data. The new group's leader sends everything, or, in a large
-    /// cluster, one of the `seeds`: members whose addresses are known.
+    /// Leaves the present group durably and joins that of `cluster`, without any data. The new group's leader
+    /// sends everything, or, in a large cluster, one of the `seeds`: members whose addresses are known.
     ///
     /// # Errors
     /// When it could not be written.
@@ -175,8 +179,9 @@ impl MetadataGroup {
         self.0.group_state.subscribe()
     }
 
-    /// Commits a change through the leader, whichever node that is. Waits for a leader for at most the node timeout, and as long again for
-    /// the commit. When it returns, this node has usually applied the change too.
+    /// Commits a change through the leader, whichever node that is. Waits for a leader for at most the node
+    /// timeout, and as long again for the commit. When it returns, this node has usually applied the change
+    /// too.
     ///
     /// # Errors
     /// When the change was refused, there is no leader, or the outcome is not known.
@@ -187,7 +192,8 @@ impl MetadataGroup {
         }
     }
 
-    /// Whether this node leads or has heard from a leader lately. The leader that Raft itself reports is as old as Raft's last vote.
+    /// Whether this node leads or has heard from a leader lately. The leader that Raft itself reports is as
+    /// old as Raft's last vote.
     pub fn has_leader(&self) -> bool {
         self.run().is_some_and(|run| run.has_leader())
     }
@@ -197,7 +203,8 @@ impl MetadataGroup {
         self.run().is_some_and(|run| run.has_hanging_disk())
     }
 
-    /// Notes which registry the sender of a gossip message has. A node that stays behind asks for what it lacks.
+    /// Notes which registry the sender of a gossip message has. A node that stays behind asks for what it
+    /// lacks.
     pub fn on_gossip(&self, header: &Header) {
         if let Some(run) = self.run().filter(|run| run.cluster == header.cluster) {
             run.feed.on_gossip(header.sender, header.registry_version);
@@ -212,28 +219,30 @@ impl MetadataGroup {
         is_member && forgotten::ask_members(&run, &registry).await
     }
 
-    /// Notes that the host of `node` refuses connections, so its process has ended. If it led the group, another member stands for
-    /// election.
+    /// Notes that the host of `node` refuses connections, so its process has ended. If it led the group,
+    /// another member stands for election.
     pub fn note_ended(&self, node: NodeId) {
         if let Some(run) = self.run() {
             run.leader_watch.note_ended(raft_id(node));
         }
     }
 
-    /// Notes whether most voters do not answer this node's gossip. Then it neither leads the group nor stands for election: it may still reach
-    /// the others, and nothing reaches it.
+    /// Notes whether most voters do not answer this node's gossip. Then it neither leads the group nor stands
+    /// for election: it may still reach the others, and nothing reaches it.
     pub fn set_cut_off(&self, is_cut_off: bool) {
         if let Some(run) = self.run() {
             run.leader_watch.set_cut_off(is_cut_off);
         }
     }
 
-    /// Answers a member's requests on a connection of kind [`crate::wire::frame::FrameKind::Metadata`] until it ends.
+    /// Answers a member's requests on a connection of kind [`crate::wire::frame::FrameKind::Metadata`] until
+    /// it ends.
     pub async fn serve(&self, connection: BusConnection) {
         answers::serve(|| self.run(), connection).await;
     }
 
-    /// Stops Raft. (openraft 0.9 cannot hand the leadership over, so the others elect a leader when their lease has run out.)
+    /// Stops Raft. (openraft 0.9 cannot hand the leadership over, so the others elect a leader when their
+    /// lease has run out.)
     pub async fn stop(&self) {
         let run = self.0.run.lock().take();
         if let Some(run) = run {

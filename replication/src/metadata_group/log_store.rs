@@ -1,6 +1,7 @@
-//! FORMAT: the metadata group's log: votes, entries and snapshots as records (kind Metadata, body MessagePack of [`Record`]) in a log of
-//! their own in `<dir>/metadata`. Votes, entries and snapshots are durable before anything depends on them. Nothing is ever overwritten:
-//! later records make earlier ones void, and recovery replays them all.
+//! FORMAT: the metadata group's log: votes, entries and snapshots as records (kind Metadata, body MessagePack
+//! of [`Record`]) in a log of their own in `<dir>/metadata`. Votes, entries and snapshots are durable before
+//! anything depends on them. Nothing is ever overwritten: later records make earlier ones void, and recovery
+//! replays them all.
 //!
 //! | record | meaning |
 //! |---|---|
@@ -93,7 +94,8 @@ pub struct Group {
 /// The registry that this node was fed.
 #[derive(Clone, Debug)]
 pub struct FedRegistry {
-    /// The registry. In a node that has joined a cluster and does not know it yet, it is not founded and has only nodes that can be asked.
+    /// The registry. In a node that has joined a cluster and does not know it yet, it is not founded and has
+    /// only nodes that can be asked.
     pub registry: Arc<Registry>,
     /// The newest entry of the group's log that is in the registry.
     pub entry: Option<LogId<u64>>,
@@ -216,8 +218,9 @@ impl State {
         self.entries.values().rev().find_map(in_entry).or_else(in_snapshot).is_some_and(|voters| voters > 1)
     }
 
-    /// A leader that starts again does not go on as leader, as openraft would have it: its directory may be an older copy. It would then replace
-    /// entries that are committed. The others elect it only if it has them.
+    /// A leader that starts again does not go on as leader, as openraft would have it: its directory may be
+    /// an older copy. It would then replace entries that are committed. The others elect it only if it has
+    /// them.
     fn give_up_lead(&mut self) {
         if self.has_other_voters()
             && let Some(vote) = &mut self.vote
@@ -226,14 +229,16 @@ impl State {
         }
     }
 
-    /// The first missing entry between others. Raft checks only the last entry, so it would not notice a hole.
+    /// The first missing entry between others. Raft checks only the last entry, so it would not notice a
+    /// hole.
     fn first_hole(&self) -> Option<u64> {
         let first = self.purged.map(|purged| purged.index + 1).or(self.entries.keys().next().copied())?;
         (first..).zip(self.entries.keys()).find(|(next, index)| next != *index).map(|(next, _)| next)
     }
 }
 
-/// What an operator can do, if the error itself does not say it. This log is not repaired, because the other nodes hold everything in it.
+/// What an operator can do, if the error itself does not say it. This log is not repaired, because the other
+/// nodes hold everything in it.
 fn advice(error: &OpenError) -> &'static str {
     match error {
         OpenError::Corrupt { .. } | OpenError::Header { source: HeaderFault::Damaged(_), .. } => {
@@ -270,8 +275,8 @@ pub enum LogStoreError {
 struct Inner {
     log: Arc<Log>,
     state: Mutex<State>,
-    /// Locked during a write, so that records become durable in the order in which they are written. Counts how many groups' logs have
-    /// begun since this log was opened.
+    /// Locked during a write, so that records become durable in the order in which they are written. Counts
+    /// how many groups' logs have begun since this log was opened.
     writing: tokio::sync::Mutex<u64>,
     /// Notified when a snapshot is durable or will never be.
     snapshots: tokio::sync::Notify,
@@ -287,7 +292,8 @@ struct Inner {
 #[derive(Clone)]
 pub struct LogStore {
     inner: Arc<Inner>,
-    /// The value of `writing` when this store's group began. Writes for a group that the node has left are refused.
+    /// The value of `writing` when this store's group began. Writes for a group that the node has left are
+    /// refused.
     begun: u64,
 }
 
@@ -361,7 +367,8 @@ impl LogStore {
         self.inner.state.lock().fed.clone()
     }
 
-    /// Begins the log of another group, durably. Everything before is void. Clones of this store made earlier cannot write any more.
+    /// Begins the log of another group, durably. Everything before is void. Clones of this store made earlier
+    /// cannot write any more.
     ///
     /// # Errors
     /// When it cannot be written.
@@ -369,8 +376,9 @@ impl LogStore {
         self.begin_knowing(group, &[]).await
     }
 
-    /// The same. `seeds` are members of the cluster that can be asked for the registry. They are kept even if the cluster is small: it may grow
-    /// while this node is away, and then its leader does not send the registry to every node.
+    /// The same. `seeds` are members of the cluster that can be asked for the registry. They are kept even if
+    /// the cluster is small: it may grow while this node is away, and then its leader does not send the
+    /// registry to every node.
     ///
     /// # Errors
     /// When it cannot be written.
@@ -392,7 +400,8 @@ impl LogStore {
         self.inner.state.lock().entries.values().cloned().collect()
     }
 
-    /// When the newest entry or snapshot that the log held at its opening was written, ms since 1970; 0 if there was none.
+    /// When the newest entry or snapshot that the log held at its opening was written, ms since 1970; 0 if
+    /// there was none.
     pub fn newest_entry_ms(&self) -> u64 {
         self.inner.newest_entry_ms
     }
@@ -402,7 +411,8 @@ impl LogStore {
         self.inner.state.lock().vote
     }
 
-    /// Begins the log of another group with a snapshot and a vote, durably: all of it or nothing. Everything before is void.
+    /// Begins the log of another group with a snapshot and a vote, durably: all of it or nothing. Everything
+    /// before is void.
     ///
     /// # Errors
     /// When it cannot be written.
@@ -440,8 +450,8 @@ impl LogStore {
         Ok(())
     }
 
-    /// Stores the registry that this node was fed, as the difference to the one before. It survives the end of the process; a power cut may take
-    /// back the newest differences.
+    /// Stores the registry that this node was fed, as the difference to the one before. It survives the end
+    /// of the process; a power cut may take back the newest differences.
     ///
     /// # Errors
     /// When it cannot be written.
@@ -454,7 +464,8 @@ impl LogStore {
         if steps >= FED_STEPS_MAX { self.rewrite().await } else { Ok(()) }
     }
 
-    /// How long the write that is under way has taken so far, ms. A long time means that the disk hangs or is full.
+    /// How long the write that is under way has taken so far, ms. A long time means that the disk hangs or is
+    /// full.
     pub fn busy_ms(&self) -> u64 {
         match self.inner.writing_since_ms.load(Ordering::Relaxed) {
             0 => 0,
@@ -468,8 +479,8 @@ impl LogStore {
         self.inner.snapshots.notify_waiters();
     }
 
-    /// Waits until the newest snapshot contains this entry. Raft drops entries while the snapshot that contains them may still be on its
-    /// way to the disk.
+    /// Waits until the newest snapshot contains this entry. Raft drops entries while the snapshot that
+    /// contains them may still be on its way to the disk.
     async fn wait_for_snapshot(&self, upto: LogId<u64>) -> io::Result<()> {
         loop {
             let mut notified = pin!(self.inner.snapshots.notified());
@@ -493,8 +504,8 @@ impl LogStore {
         Ok(begun)
     }
 
-    /// Appends records, all or none. If `durable`, they are on the disk when this returns. Waits while the disk is full: nothing is
-    /// acknowledged then, and the other members go on without this node.
+    /// Appends records, all or none. If `durable`, they are on the disk when this returns. Waits while the
+    /// disk is full: nothing is acknowledged then, and the other members go on without this node.
     async fn write(&self, records: Vec<Record>, durable: bool) -> io::Result<()> {
         let _writing = self.wait_for_turn().await?;
         self.write_locked(records, durable).await

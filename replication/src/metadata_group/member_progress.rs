@@ -1,5 +1,6 @@
-//! Remembers which entries each member has, as it told the leader. A member that later does not have them any more has lost its log. Raft
-//! does not expect that and must not see such an answer. The member has to leave the group and join it again.
+//! Remembers which entries each member has, as it told the leader. A member that later does not have them any
+//! more has lost its log. Raft does not expect that and must not see such an answer. The member has to leave
+//! the group and join it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -55,8 +56,8 @@ impl MemberProgress {
         inner.reported.iter().filter_map(|(&id, reported)| Some((id, reported.committed?.index))).collect()
     }
 
-    /// Handles a member's answer to a request that had the entries after `before` up to `last`. Returns whether the member has lost its
-    /// log.
+    /// Handles a member's answer to a request that had the entries after `before` up to `last`. Returns
+    /// whether the member has lost its log.
     pub fn on_answer(
         &self,
         member: u64,

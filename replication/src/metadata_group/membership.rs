@@ -1,6 +1,7 @@
-//! Makes Raft's membership follow the registry: the nodes that are in the metadata group ([`holdfast_cluster::Registry::is_in_group`]) are at least learners,
-//! the registry's voters vote, and all others leave. The former voters vote until the registry has confirmed the new ones. The leader does
-//! this, one step at a time, and tries again after each change and from time to time.
+//! Makes Raft's membership follow the registry: the nodes that are in the metadata group
+//! ([`holdfast_cluster::Registry::is_in_group`]) are at least learners, the registry's voters vote, and all
+//! others leave. The former voters vote until the registry has confirmed the new ones. The leader does this,
+//! one step at a time, and tries again after each change and from time to time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,9 +27,9 @@ enum Step {
     Remove(BTreeSet<u64>),
 }
 
-/// Members of Raft that are not to be in the group any more, each with the time at which that was noticed and the newest entry then. They
-/// should learn that they were forgotten, or that others feed them now. So each leaves when it knows that entry to be committed, or after
-/// [`LEAVING_MS`].
+/// Members of Raft that are not to be in the group any more, each with the time at which that was noticed and
+/// the newest entry then. They should learn that they were forgotten, or that others feed them now. So each
+/// leaves when it knows that entry to be committed, or after [`LEAVING_MS`].
 type LeavingMembers = BTreeMap<u64, (u64, u64)>;
 
 /// The next step that brings Raft's membership closer to the registry, if one is needed.
@@ -54,7 +55,8 @@ fn next_step(
     let lost = progress.lost();
     let lost: BTreeSet<u64> = membership.nodes().map(|(&id, _)| id).filter(|id| lost.contains(id)).collect();
     if !lost.is_empty() {
-        // They leave, and join again without data. As voters they might elect a leader that lacks as much as they do.
+        // They leave, and join again without data. As voters they might elect a leader that lacks as much as
+        // they do.
         let others: BTreeSet<u64> = voters.difference(&lost).copied().collect();
         let vote = membership.get_joint_config()[..] != [others.clone()];
         return if vote {
@@ -125,8 +127,8 @@ pub async fn follow(
                 Err(error) => tracing::debug!(%error, "Raft's membership does not follow yet"),
             }
         }
-        // Raft's metrics change all the time, with leadership, the progress of other members and the time. So they are read at this
-        // interval.
+        // Raft's metrics change all the time, with leadership, the progress of other members and the time. So
+        // they are read at this interval.
         let pause_ms = settings.heartbeat_ms();
         if let Some(Err(_)) = platform::within_ms(pause_ms, group_state.changed()).await {
             return;

@@ -1,6 +1,6 @@
-//! The metadata group, on openraft: it puts changes of the registry in one order and stores them. What a change means is decided by
-//! [`holdfast_cluster::Registry::apply`]. In a large cluster only some nodes are members of the group; they feed all others. Modules in layer
-//! order, lowest first.
+//! The metadata group, on openraft: it puts changes of the registry in one order and stores them. What a
+//! change means is decided by [`holdfast_cluster::Registry::apply`]. In a large cluster only some nodes are
+//! members of the group; they feed all others. Modules in layer order, lowest first.
 
 /// FORMAT: the group's log, votes and snapshots, in a log of their own.
 pub mod log_store;

@@ -1,5 +1,5 @@
-//! Sends Raft's requests to other members, over connections of kind Metadata. Each task has one connection to each member. A connection
-//! answers in order; if an answer did not arrive, the connection is dropped.
+//! Sends Raft's requests to other members, over connections of kind Metadata. Each task has one connection to
+//! each member. A connection answers in order; if an answer did not arrive, the connection is dropped.
 
 use std::time::Duration;
 
@@ -80,7 +80,8 @@ impl MemberClient {
     }
 
     async fn ask_untimed(&mut self, question: Question) -> Result<Answer, RequestError> {
-        // Taken out, so that a connection that fails, or whose request is dropped because time is up, is not used again.
+        // Taken out, so that a connection that fails, or whose request is dropped because time is up, is not
+        // used again.
         let is_present = |it: &BusConnection| self.identity.starts.is_present(it.peer, it.start);
         let mut connection = match self.connection.take().filter(is_present) {
             Some(connection) => connection,
@@ -167,7 +168,8 @@ impl RaftNetwork<TypeConfig> for MemberClient {
     }
 
     fn backoff(&self) -> Backoff {
-        // A short pause, so that a node that comes back hears from the leader before it would start an election.
+        // A short pause, so that a node that comes back hears from the leader before it would start an
+        // election.
         Backoff::new(std::iter::repeat(self.pause))
     }
 }

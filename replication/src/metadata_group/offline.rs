@@ -1,11 +1,13 @@
-//! Works on the metadata group's log while its node does not run: reads what it knows, and begins a new group from it when a majority of
-//! the voters is lost for good. The new registry is made by [`holdfast_cluster::recover`].
+//! Works on the metadata group's log while its node does not run: reads what it knows, and begins a new group
+//! from it when a majority of the voters is lost for good. The new registry is made by
+//! [`holdfast_cluster::recover`].
 //!
-//! Only the directory `metadata/` changes, by records appended to its log. The node that begins the new group gets one batch of four
-//! records, all or nothing: Begin (the new cluster's id, founder), Snapshot (the new registry; this node is Raft's only member), Purge (up
-//! to the entry that the snapshot claims to be of, one after the last entry that existed) and Vote (the next term, for this node). Every
-//! other survivor gets two: Begin (the new cluster's id, not founder) and Fed (the nodes that it can ask). Readers treat everything before a
-//! Begin as void.
+//! Only the directory `metadata/` changes, by records appended to its log. The node that begins the new group
+//! gets one batch of four records, all or nothing: Begin (the new cluster's id, founder), Snapshot (the new
+//! registry; this node is Raft's only member), Purge (up to the entry that the snapshot claims to be of, one
+//! after the last entry that existed) and Vote (the next term, for this node). Every other survivor gets two:
+//! Begin (the new cluster's id, not founder) and Fed (the nodes that it can ask). Readers treat everything
+//! before a Begin as void.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,8 +28,9 @@ use crate::wire::metadata::{PackedRegistry, RaftMember, raft_id};
 pub struct KnownMetadata {
     /// The group whose log this is.
     pub group: Option<Group>,
-    /// The registry after every entry in the log, including entries that this node does not know to be committed: a committed change must
-    /// not be left out. Or the one that this node was fed, if that is newer.
+    /// The registry after every entry in the log, including entries that this node does not know to be
+    /// committed: a committed change must not be left out. Or the one that this node was fed, if that is
+    /// newer.
     pub registry: Registry,
     /// Term and index of the last entry that is in the registry.
     pub last: Option<(u64, u64)>,
@@ -38,7 +41,8 @@ pub struct KnownMetadata {
 }
 
 impl KnownMetadata {
-    /// Whether these nodes can go on by themselves. Raft's voters follow the registry's a moment later, so majorities of both are needed.
+    /// Whether these nodes can go on by themselves. Raft's voters follow the registry's a moment later, so
+    /// majorities of both are needed.
     pub fn can_go_on_with(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let is_majority = |of: &BTreeSet<NodeId>| of.intersection(nodes).count() * 2 > of.len();
         is_majority(&self.registry.voters) && self.voting.iter().all(is_majority)
@@ -88,7 +92,8 @@ impl OfflineGroup {
         self.runtime.block_on(begun).map_err(GroupError::from)
     }
 
-    /// Leaves the present group for that of `cluster`, without any data. The new group's leader, or another member, sends everything.
+    /// Leaves the present group for that of `cluster`, without any data. The new group's leader, or another
+    /// member, sends everything.
     ///
     /// # Errors
     /// When it cannot be written.

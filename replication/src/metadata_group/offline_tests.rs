@@ -67,7 +67,8 @@ async fn two_survivors_of_five_form_a_new_group_that_the_lost_nodes_do_not_join(
     assert_eq!(survivors[0].registry().nodes, registry.nodes);
     survivors[1].commit_change().await;
 
-    // All three lost nodes come back. They are a majority of the old group, but that does not affect the new one.
+    // All three lost nodes come back. They are a majority of the old group, but that does not affect the new
+    // one.
     let mut returned = Vec::new();
     for home in lost {
         returned.push(home.open().await);

@@ -39,7 +39,8 @@ pub async fn propose(run: &Run, change: Change) -> Result<Outcome, ProposalError
     loop {
         match attempt(run, &change).await {
             Attempt::Done(outcome, index) => {
-                // So that this node shows the change to the client that asked for it. If this node lags further behind, it does not wait.
+                // So that this node shows the change to the client that asked for it. If this node lags
+                // further behind, it does not wait.
                 let soon = Duration::from_millis(run.settings.lease_ms());
                 let has_effect = !matches!(outcome, LoggedOutcome::Unchanged | LoggedOutcome::Refused(_));
                 run.wait_for_entry(index, has_effect, soon).await;
@@ -55,7 +56,8 @@ pub async fn propose(run: &Run, change: Change) -> Result<Outcome, ProposalError
     }
 }
 
-/// Returns a moment after another node has become leader. A leader that hangs, for example because of its disk, never answers.
+/// Returns a moment after another node has become leader. A leader that hangs, for example because of its
+/// disk, never answers.
 async fn wait_until_replaced(run: &Run, leader: NodeId) {
     let is_another = |state: &GroupState| state.leader.is_some_and(|now| now != leader);
     if run.watch().wait_for(is_another).await.is_err() {
@@ -97,14 +99,15 @@ async fn attempt(run: &Run, change: &LoggedChange) -> Attempt {
     }
 }
 
-/// Asks each voter in turn, except for one that cannot be reached. Those that do not lead pass the change on. So a master can hand over although its
-/// disk hangs and its Raft does not know which node leads, and it can drop a replica although the path to the leader is cut.
+/// Asks each voter in turn, except for one that cannot be reached. Those that do not lead pass the change on.
+/// So a master can hand over although its disk hangs and its Raft does not know which node leads, and it can
+/// drop a replica although the path to the leader is cut.
 async fn ask_voters(run: &Run, change: &LoggedChange, unreached: Option<NodeId>) -> Attempt {
     let registry = run.registry();
     let is_other = |voter: &&NodeId| **voter != run.identity.node && Some(**voter) != unreached;
     let mut others: Vec<_> = registry.voters.iter().filter(is_other).collect();
-    // A voter that does not answer may have the change, so no further one is asked then. The order is random, so that the next attempt
-    // may start with another voter.
+    // A voter that does not answer may have the change, so no further one is asked then. The order is random,
+    // so that the next attempt may start with another voter.
     fastrand::shuffle(&mut others);
     for &voter in others {
         match ask(run, voter, change).await {
@@ -121,7 +124,8 @@ async fn ask(run: &Run, member: NodeId, change: &LoggedChange) -> Attempt {
     let mut client = run.clients.client_for(&RaftMember::new(member));
     match client.ask(Question::Propose(change.clone()), run.settings.commit_time() * 2).await {
         Ok(Answer::Proposed { outcome, index }) => Attempt::Done(outcome, index),
-        // Also when its process has ended: this node may not have heard of the next leader, which does not know the node's new address.
+        // Also when its process has ended: this node may not have heard of the next leader, which does not
+        // know the node's new address.
         Err(RequestError::Unknown(_) | RequestError::Connect(_)) => Attempt::Unreached,
         Ok(Answer::NotLeader) => Attempt::Again,
         Ok(other) => Attempt::Unknown(format!("an answer to another question: {other:?}")),
@@ -129,7 +133,8 @@ async fn ask(run: &Run, member: NodeId, change: &LoggedChange) -> Attempt {
     }
 }
 
-/// Another node asks this one, which does not lead, to propose a change: passes it on to the leader of which this node has heard lately.
+/// Another node asks this one, which does not lead, to propose a change: passes it on to the leader of which
+/// this node has heard lately.
 pub async fn pass_on(run: &Run, change: &LoggedChange) -> Answer {
     let leader = run.leader().filter(|leader| *leader != run.identity.node && run.has_leader());
     let Some(leader) = leader else { return Answer::NotLeader };

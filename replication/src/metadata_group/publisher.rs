@@ -1,5 +1,5 @@
-//! Publishes the metadata group's decisions to the rest of this node. They come from Raft, or, on a node outside the group, from a member of the
-//! group that feeds it (`feed.rs`). What is newer counts.
+//! Publishes the metadata group's decisions to the rest of this node. They come from Raft, or, on a node
+//! outside the group, from a member of the group that feeds it (`feed.rs`). What is newer counts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! Begins newer rules of the metadata ([`Registry::rules`]) as soon as every member has said that it knows them. In a rolling upgrade that
-//! is when the last member runs the new version. Until then all members use the old rules.
+//! Begins newer rules of the metadata ([`Registry::rules`]) as soon as every member has said that it knows
+//! them. In a rolling upgrade that is when the last member runs the new version. Until then all members use
+//! the old rules.
 
 use std::time::Duration;
 
@@ -53,8 +54,9 @@ pub async fn follow(
     }
 }
 
-/// Whether every other member says that it knows the newest rules. A member that does not answer counts as not knowing them. Some are asked at
-/// a time, so that a large cluster in the middle of an upgrade costs few questions.
+/// Whether every other member says that it knows the newest rules. A member that does not answer counts as
+/// not knowing them. Some are asked at a time, so that a large cluster in the middle of an upgrade costs few
+/// questions.
 async fn all_know(registry: &Registry, me: NodeId, clients: &MemberClients, settings: Settings) -> bool {
     let within = Duration::from_millis(settings.lease_ms());
     let others: Vec<NodeId> = registry.nodes.keys().copied().filter(|node| *node != me).collect();

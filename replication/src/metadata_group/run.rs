@@ -1,4 +1,5 @@
-//! One run of Raft: from the time this node opens, founds or joins a group until it leaves the group or stops.
+//! One run of Raft: from the time this node opens, founds or joins a group until it leaves the group or
+//! stops.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,8 +121,8 @@ impl Run {
         })
     }
 
-    /// Whether the disk hangs. Raft waits for it and does nothing else, so its report of itself is outdated. The other members hear nothing
-    /// from it and soon elect another leader.
+    /// Whether the disk hangs. Raft waits for it and does nothing else, so its report of itself is outdated.
+    /// The other members hear nothing from it and soon elect another leader.
     pub fn has_hanging_disk(&self) -> bool {
         self.store.busy_ms() > self.settings.patience_ms()
     }
@@ -149,8 +150,8 @@ impl Run {
         }
     }
 
-    /// Waits until this node's registry has the entry at this index, for at most this time. A node outside the group is not told of an entry
-    /// that had no effect.
+    /// Waits until this node's registry has the entry at this index, for at most this time. A node outside
+    /// the group is not told of an entry that had no effect.
     pub async fn wait_for_entry(&self, index: u64, has_effect: bool, within: Duration) {
         if !self.publisher.is_fed() {
             self.wait(within, |metrics| metrics.last_applied.is_some_and(|last| last.index >= index)).await;
@@ -190,8 +191,9 @@ impl Run {
         match platform::within_ms(within_ms, self.raft.client_write(change)).await {
             Some(Ok(done)) => WriteOutcome::Done(done.data, done.log_id.index),
             Some(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-                // Raft also answers this when this node had the change in its log, and the log of a newer leader has replaced it here.
-                // Another member may still have it, and commit it when it leads. No newer leader replaces anything without a new vote.
+                // Raft also answers this when this node had the change in its log, and the log of a newer
+                // leader has replaced it here. Another member may still have it, and commit it when it leads.
+                // No newer leader replaces anything without a new vote.
                 match self.has_vote(vote_before).await {
                     true => WriteOutcome::NotLeader,
                     false => WriteOutcome::Unknown("another node was elected leader meanwhile".into()),

@@ -22,7 +22,8 @@ pub struct Settings {
     pub node_timeout_ms: u64,
     /// Entries after which a new snapshot is made.
     pub snapshot_after: u64,
-    /// Number of entries that are kept although a snapshot contains them, for members that are a little behind.
+    /// Number of entries that are kept although a snapshot contains them, for members that are a little
+    /// behind.
     pub keep: u64,
 }
 
@@ -37,30 +38,34 @@ impl Settings {
         (self.node_timeout_ms / 12).clamp(50, 500)
     }
 
-    /// A leader that hears from no majority gives up the lead after this time, ms. It is also the time limit for small requests.
+    /// A leader that hears from no majority gives up the lead after this time, ms. It is also the time limit
+    /// for small requests.
     pub fn lease_ms(&self) -> u64 {
         (self.node_timeout_ms / 5).clamp(200, 2500)
     }
 
-    /// How long a member keeps to a leader after its last message, ms, unless the leader's process is known to have ended. A member stands
-    /// for election only when a majority has not heard from a leader for that long either (`elections.rs`). In all, a new leader is elected
-    /// within about half the node timeout.
+    /// How long a member keeps to a leader after its last message, ms, unless the leader's process is known
+    /// to have ended. A member stands for election only when a majority has not heard from a leader for that
+    /// long either (`elections.rs`). In all, a new leader is elected within about half the node timeout.
     pub fn patience_ms(&self) -> u64 {
         self.lease_ms() * 3 / 2
     }
 
-    /// After a leader fell silent, members stand for election one after the other, each this much later than the one before it, ms.
+    /// After a leader fell silent, members stand for election one after the other, each this much later than
+    /// the one before it, ms.
     pub fn turn_ms(&self) -> u64 {
         (self.node_timeout_ms / 50).clamp(10, 150)
     }
 
-    /// How long after a leader's last message Raft's members vote for no other one, ms: a little more than a heartbeat, the shortest time
-    /// that openraft accepts. How long members really keep to a leader is decided by [`Self::patience_ms`].
+    /// How long after a leader's last message Raft's members vote for no other one, ms: a little more than a
+    /// heartbeat, the shortest time that openraft accepts. How long members really keep to a leader is
+    /// decided by [`Self::patience_ms`].
     pub fn raft_lease_ms(&self) -> u64 {
         self.heartbeat_ms() + RAFT_LEASE_MORE_MS
     }
 
-    /// A member of the group that feeds a node answers it at least this often, ms. So the node hears of a leader often enough.
+    /// A member of the group that feeds a node answers it at least this often, ms. So the node hears of a
+    /// leader often enough.
     pub fn feed_pause_ms(&self) -> u64 {
         self.lease_ms()
     }
@@ -111,7 +116,8 @@ mod tests {
             let config = settings.raft_config(ClusterId::default()).unwrap();
             let earliest = settings.patience_ms();
             assert!(config.heartbeat_interval * 3 <= earliest, "{node_timeout_ms}: {earliest}");
-            // A silent leader is noticed at least twice per heartbeat. Raft acts at its ticks, which are one and a half heartbeats apart.
+            // A silent leader is noticed at least twice per heartbeat. Raft acts at its ticks, which are one
+            // and a half heartbeats apart.
             let latest = earliest + config.heartbeat_interval * 2;
             assert!(
                 config.election_timeout_max * 2 <= latest,

@@ -1,5 +1,6 @@
-//! The registry as Raft's state machine. Committed changes are applied to it in order, and each new registry is published. It is kept in
-//! memory; the group's log on disk holds the newest snapshot and the entries after it.
+//! The registry as Raft's state machine. Committed changes are applied to it in order, and each new registry
+//! is published. It is kept in memory; the group's log on disk holds the newest snapshot and the entries
+//! after it.
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -55,7 +56,8 @@ impl StateMachine {
     }
 }
 
-/// Returns the change as it is. Only [`Switch::RegistersNotCompared`] makes a late request to move slots look like a new one.
+/// Returns the change as it is. Only [`Switch::RegistersNotCompared`] makes a late request to move slots look
+/// like a new one.
 fn with_present_registers(change: Change, registry: &Registry) -> Change {
     match change {
         Change::MoveSlots { slots, from, source, to, target }

@@ -45,8 +45,8 @@ pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     socket.connect(address).await
 }
 
-/// Sets a connection's options: small packets are sent at once, and keepalive probes notice a peer that vanished silently after
-/// about twice `every`.
+/// Sets a connection's options: small packets are sent at once, and keepalive probes notice a peer that
+/// vanished silently after about twice `every`.
 ///
 /// # Errors
 /// When the operating system refuses an option.
@@ -56,8 +56,8 @@ pub fn prepare(stream: &TcpStream, every: Duration) -> io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
-/// Has a connection fail when the peer's system takes nothing of what was sent for this time. Only Linux can do that; elsewhere the system's
-/// own limit holds.
+/// Has a connection fail when the peer's system takes nothing of what was sent for this time. Only Linux can
+/// do that; elsewhere the system's own limit holds.
 ///
 /// # Errors
 /// When the operating system refuses the option.

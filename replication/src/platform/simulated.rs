@@ -1,5 +1,5 @@
-//! Sockets and tasks of a simulation. Every task is a local one: all nodes share a thread, and a paused node is a set of local
-//! tasks that is not polled.
+//! Sockets and tasks of a simulation. Every task is a local one: all nodes share a thread, and a paused node
+//! is a set of local tasks that is not polled.
 
 use std::fmt::{self, Debug};
 use std::future::Future;
@@ -126,7 +126,8 @@ pub fn block_on<T>(what: impl Future<Output = T>) -> io::Result<T> {
     jobs::wait_for(what).ok_or_else(unsupported)
 }
 
-/// openraft's runtime in a simulation: tasks belong to the running node, random numbers follow from the simulation's seed.
+/// openraft's runtime in a simulation: tasks belong to the running node, random numbers follow from the
+/// simulation's seed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RaftRuntime;
 

@@ -1,5 +1,5 @@
-//! Answers another member that asks for log bytes: reads them from this node's log, verifies them, and sends none from beyond the point
-//! where the two logs part.
+//! Answers another member that asks for log bytes: reads them from this node's log, verifies them, and sends
+//! none from beyond the point where the two logs part.
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
 use holdfast_storage::log::{ReadError, record_length};
@@ -37,8 +37,8 @@ pub enum AnswerError {
     Truncated,
 }
 
-/// Answers a question from this node's log. `leads` is the epoch at which this node leads the shard, if it does and has a lease. May wait for
-/// the disk.
+/// Answers a question from this node's log. `leads` is the epoch at which this node leads the shard, if it
+/// does and has a lease. May wait for the disk.
 ///
 /// # Errors
 /// Why this node does not have the bytes.
@@ -57,7 +57,8 @@ pub fn answer(
     let common = common_point(&mine.span, &description.span);
     let same = common.unwrap_or(Lsn::ZERO);
     if from >= same {
-        // A master has everything that was acknowledged under older epochs. A mere replica may only be behind.
+        // A master has everything that was acknowledged under older epochs. A mere replica may only be
+        // behind.
         return match leads.filter(|epoch| common.is_some() && *epoch > description.span.end.epoch) {
             Some(epoch) => Ok(Message::OtherHistory { epoch: epoch.0, same: same.0 }),
             None => Err(AnswerError::Diverged { same, from }),
@@ -65,8 +66,9 @@ pub fn answer(
     }
     let mut bytes = Vec::new();
     if let Err(error) = log.read_records(from, ANSWER_BYTES, &mut bytes) {
-        // A master that has released these records still has their effect. It also has whatever else the asking node has acknowledged, if it
-        // leads in a later epoch or its log goes at least as far. So that node need not wait for the records.
+        // A master that has released these records still has their effect. It also has whatever else the
+        // asking node has acknowledged, if it leads in a later epoch or its log goes at least as far. So that
+        // node need not wait for the records.
         let has_everything =
             |epoch: &Epoch| *epoch > description.span.end.epoch || same >= description.span.end.lsn;
         return match leads.filter(has_everything) {

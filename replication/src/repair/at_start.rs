@@ -1,6 +1,7 @@
-//! Repairs damage found at a start. Before the data are opened, this node asks the other members of its shard for the damaged bytes; its
-//! own metadata names them. The bus does not run yet, so the others see this node as down and replace it if it was the master. The node
-//! serves nothing until the damage is repaired, and tries again until then.
+//! Repairs damage found at a start. Before the data are opened, this node asks the other members of its shard
+//! for the damaged bytes; its own metadata names them. The bus does not run yet, so the others see this node
+//! as down and replace it if it was the master. The node serves nothing until the damage is repaired, and
+//! tries again until then.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -52,8 +53,9 @@ struct OtherMember {
     bus: Option<SocketAddr>,
 }
 
-/// Opens the store of a node in cluster mode as [`Store::open`] does. If the data are damaged and the shard has other members, they help
-/// first: a damaged log is repaired in place; with damaged images the store is opened so that all data are copied from a master.
+/// Opens the store of a node in cluster mode as [`Store::open`] does. If the data are damaged and the shard
+/// has other members, they help first: a damaged log is repaired in place; with damaged images the store is
+/// opened so that all data are copied from a master.
 ///
 /// # Errors
 /// As [`Store::open`]. Damage is an error only when the shard has no other member, or when the repair failed.
@@ -159,8 +161,8 @@ fn known_shard(root: &Path, secrets: &Secrets) -> Result<Option<KnownShard>, Str
     Ok(Some(KnownShard { me, epoch: register.epoch, others: others.collect() }))
 }
 
-/// Repairs the log, and returns the damaged places, which have the right bytes again. Waits for as long as no member has the bytes, unless
-/// the shard's master says that they are not part of the shard's history.
+/// Repairs the log, and returns the damaged places, which have the right bytes again. Waits for as long as no
+/// member has the bytes, unless the shard's master says that they are not part of the shard's history.
 fn repair_with_members(
     root: &Path,
     extent: Extent,
@@ -237,7 +239,8 @@ struct MemberRecordSource<'a> {
     runtime: tokio::runtime::Runtime,
     shard: &'a KnownShard,
     connection: Option<LogByteConnection>,
-    /// Set when the shard's master has other records at the wanted place, or has released them: only the log up to here is of use.
+    /// Set when the shard's master has other records at the wanted place, or has released them: only the log
+    /// up to here is of use.
     same_up_to: Option<Lsn>,
 }
 
@@ -265,7 +268,8 @@ impl RecordSource for MemberRecordSource<'_> {
                     return Ok(records);
                 }
                 Err(error) => {
-                    // A master of an older epoch than the shard's may have been replaced itself, by this node for example.
+                    // A master of an older epoch than the shard's may have been replaced itself, by this node
+                    // for example.
                     if let LogByteError::OtherHistory { epoch, same } = error
                         && epoch >= self.shard.epoch
                     {

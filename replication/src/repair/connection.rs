@@ -21,7 +21,8 @@ pub enum LogByteError {
     /// It could not be reached, does not have them, or does not answer as it should.
     #[error(transparent)]
     Peer(PeerError),
-    /// It leads the shard, and has other records there, because no member acknowledged what this node has; or it has released them.
+    /// It leads the shard, and has other records there, because no member acknowledged what this node has; or
+    /// it has released them.
     #[error(
         "it leads the shard at epoch {epoch}, and its log does not have these records from LSN {same} on"
     )]
@@ -78,7 +79,8 @@ impl LogByteConnection {
         }
     }
 
-    /// All bytes of a range. A record should end where the range ends; this is not checked here, but when the bytes are verified.
+    /// All bytes of a range. A record should end where the range ends; this is not checked here, but when the
+    /// bytes are verified.
     ///
     /// # Errors
     /// As [`Self::records`].

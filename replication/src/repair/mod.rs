@@ -1,6 +1,6 @@
-//! Repairs damage in this node's log with bytes from other members of its shard, since the members' logs hold the same bytes. The member
-//! that answers verifies them, and the node that asked verifies them again before it writes them to its log
-//! ([`holdfast_storage::repair`]). Modules in layer order, lowest first.
+//! Repairs damage in this node's log with bytes from other members of its shard, since the members' logs hold
+//! the same bytes. The member that answers verifies them, and the node that asked verifies them again before
+//! it writes them to its log ([`holdfast_storage::repair`]). Modules in layer order, lowest first.
 
 /// What a node says of its damaged log when it asks for bytes.
 pub mod question;

@@ -1,4 +1,5 @@
-//! The question with which a node asks another member of its shard for log bytes: it says what the asking node knows of its own log.
+//! The question with which a node asks another member of its shard for log bytes: it says what the asking
+//! node knows of its own log.
 
 use holdfast_ids::{Epoch, LogPoint, Lsn, ShardId};
 use holdfast_storage::store::Store;

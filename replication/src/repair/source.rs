@@ -67,7 +67,8 @@ impl LogByteSource {
         Err(refusals.join("; "))
     }
 
-    /// A source of log bytes for work that runs on another thread than the bus's. It blocks that thread until the answer is there.
+    /// A source of log bytes for work that runs on another thread than the bus's. It blocks that thread until
+    /// the answer is there.
     pub fn blocking(&self) -> impl ByteSource + '_ {
         |range: Range<Lsn>| {
             platform::block_on(self.ask(&range))

@@ -1,5 +1,6 @@
-//! What this node shows of itself and its cluster. The driver and the tasks that copy data fill it; the server reads it through the
-//! [`Handle`](crate::handle::Handle). Nothing here decides anything. Modules in layer order, lowest first.
+//! What this node shows of itself and its cluster. The driver and the tasks that copy data fill it; the
+//! server reads it through the [`Handle`](crate::handle::Handle). Nothing here decides anything. Modules in
+//! layer order, lowest first.
 
 /// The connections between a master and its replicas.
 pub mod replication;
@@ -113,7 +114,8 @@ impl Status {
         }
     }
 
-    /// Until when this node may serve as master, in the time of [`platform::now_ms`](crate::platform::now_ms).
+    /// Until when this node may serve as master, in the time of
+    /// [`platform::now_ms`](crate::platform::now_ms).
     pub fn lease_until_ms(&self) -> u64 {
         self.lease_until_ms.load(Ordering::Acquire)
     }
@@ -140,8 +142,8 @@ impl Status {
         reported.is_none_or(|positions| positions.can_write)
     }
 
-    /// Whether a node has its shard's whole data and everything that it ever acknowledged, as it last reported. True if it has never
-    /// reported.
+    /// Whether a node has its shard's whole data and everything that it ever acknowledged, as it last
+    /// reported. True if it has never reported.
     pub fn may_be_promoted(&self, node: NodeId) -> bool {
         let view = self.view.load();
         let reported = view.node(node).and_then(|node| node.liveness.positions);
@@ -180,7 +182,8 @@ impl Status {
         self.links.lock().len()
     }
 
-    /// How many nodes refuse this one on the bus or were refused by it, most likely because their `cluster-secret` is another one.
+    /// How many nodes refuse this one on the bus or were refused by it, most likely because their
+    /// `cluster-secret` is another one.
     pub fn refused_nodes(&self) -> usize {
         self.refused_nodes.load(Ordering::Relaxed)
     }

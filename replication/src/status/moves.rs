@@ -1,4 +1,5 @@
-//! The moves of slots in which this node takes part, or took part, as clients are shown them (CLUSTER GETSLOTMIGRATIONS).
+//! The moves of slots in which this node takes part, or took part, as clients are shown them (CLUSTER
+//! GETSLOTMIGRATIONS).
 
 use holdfast_ids::{NodeId, SlotRange};
 use parking_lot::Mutex;
@@ -106,8 +107,8 @@ impl MoveList {
         Self::add_to(&mut self.0.lock(), begun);
     }
 
-    /// As [`Self::add`], for a move whose source has connected to this node. Returns `false`, and adds nothing, if a client has cancelled
-    /// the move while it waited for its source.
+    /// As [`Self::add`], for a move whose source has connected to this node. Returns `false`, and adds
+    /// nothing, if a client has cancelled the move while it waited for its source.
     pub fn add_arrival(&self, begun: SlotMove) -> bool {
         let mut moves = self.0.lock();
         let is_cancelled = |old: &SlotMove| old.name == begun.name && old.stage == MoveStage::Cancelled;
@@ -137,8 +138,8 @@ impl MoveList {
         moves.push(begun);
     }
 
-    /// Notes that a move has reached a stage. A move that is over stays as it ended: the task that notices the end first knows the reason,
-    /// and others only see that the move does not go on.
+    /// Notes that a move has reached a stage. A move that is over stays as it ended: the task that notices
+    /// the end first knows the reason, and others only see that the move does not go on.
     pub fn set_stage(&self, name: MoveName, stage: MoveStage, last_error: &str) {
         let mut moves = self.0.lock();
         if let Some(known) = moves.iter_mut().rev().find(|known| known.name == name)

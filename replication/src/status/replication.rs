@@ -27,7 +27,8 @@ pub struct ReplicaInfo {
 /// What a write has to wait for before it is acknowledged, and the state of each replica.
 #[derive(Clone, Debug, Default)]
 pub struct SyncState {
-    /// What a write waits for at this node. `None` if no write is acknowledged, because this node does not lead now.
+    /// What a write waits for at this node. `None` if no write is acknowledged, because this node does not
+    /// lead now.
     pub own: Option<OwnPart>,
     /// The replicas of the shard, connected or not.
     pub replicas: Vec<ReplicaSync>,
@@ -106,7 +107,8 @@ pub struct MasterLink {
     pub last_io_ms: u64,
 }
 
-/// How this master's replicas caught up with its log, counted since the start (`sync_full` and others in INFO).
+/// How this master's replicas caught up with its log, counted since the start (`sync_full` and others in
+/// INFO).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct CatchUps {
     /// By a full copy. An interrupted copy that continues counts once.

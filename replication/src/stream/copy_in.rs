@@ -1,6 +1,6 @@
-//! At the replica: receives a full copy. Images are loaded into the slots, and their bytes are written unchanged to image files. The log
-//! begins at the LSN at which the copy began. The images are of different moments, so the data are whole only when the log has reached the
-//! newest image.
+//! At the replica: receives a full copy. Images are loaded into the slots, and their bytes are written
+//! unchanged to image files. The log begins at the LSN at which the copy began. The images are of different
+//! moments, so the data are whole only when the log has reached the newest image.
 
 use holdfast_ids::{Epoch, Lsn, SLOT_COUNT, ShardId};
 use holdfast_storage::checkpoint::receive::ImageReceiver;
@@ -9,7 +9,8 @@ use holdfast_storage::store::{CopyError, Store, StoreError};
 
 use crate::wire::log_stream::CopyProgress;
 
-/// Bytes of images that may be not durable yet. If there are more, they are made durable before the next image is received.
+/// Bytes of images that may be not durable yet. If there are more, they are made durable before the next
+/// image is received.
 const PENDING_BYTES_MAX: u64 = 256 << 20;
 
 /// Why a copy cannot continue.
@@ -63,7 +64,8 @@ impl CopyIn {
         })
     }
 
-    /// Where the copy can be continued after an interruption. `None` when all images are here: then only the log has to follow, as usual.
+    /// Where the copy can be continued after an interruption. `None` when all images are here: then only the
+    /// log has to follow, as usual.
     pub fn progress(&self) -> Option<CopyProgress> {
         (!self.has_all_images).then_some(CopyProgress {
             epoch: self.epoch.0,
@@ -72,7 +74,8 @@ impl CopyIn {
         })
     }
 
-    /// How many bytes of images have arrived, and about how many are missing: the slots hold about as much each.
+    /// How many bytes of images have arrived, and about how many are missing: the slots hold about as much
+    /// each.
     pub fn received_and_missing_bytes(&self) -> (u64, u64) {
         let (received, missing) = (u64::from(self.next_slot) + 1, u64::from(SLOT_COUNT - self.next_slot));
         (self.received_bytes, self.received_bytes / received * missing)

@@ -1,5 +1,5 @@
-//! At the replica: connects to the master, tells it what this node has, applies what the master sends, and acknowledges it. Repeats that
-//! until it is told to stop.
+//! At the replica: connects to the master, tells it what this node has, applies what the master sends, and
+//! acknowledges it. Repeats that until it is told to stop.
 
 use std::sync::Arc;
 
@@ -30,11 +30,11 @@ const PAUSE_MAX_MS: u64 = 1000;
 const COPY_PAUSE_MAX_MS: u64 = 60_000;
 /// Pause between two attempts to write on a full disk.
 const NO_SPACE_PAUSE_MS: u64 = 200;
-/// How long a piece of the log waits while a checkpoint needs the rest of the disk. It does not wait for the checkpoint's end: the checkpoint may
-/// itself wait until the master's next message says what is committed.
+/// How long a piece of the log waits while a checkpoint needs the rest of the disk. It does not wait for the
+/// checkpoint's end: the checkpoint may itself wait until the master's next message says what is committed.
 const CHECKPOINT_PAUSE_MS: u64 = 50;
-/// A chunk up to this size is written on the thread that runs this task. A larger one is written on another thread, so that other tasks
-/// do not wait.
+/// A chunk up to this size is written on the thread that runs this task. A larger one is written on another
+/// thread, so that other tasks do not wait.
 const SMALL_BYTES: usize = 32 << 10;
 
 /// The master to follow, and in which epoch.
@@ -144,8 +144,8 @@ impl Follower {
     }
 }
 
-/// The pause after this many copies in a row have failed. A disk that is too small for the data stays so until someone acts, and each copy costs the
-/// master and the network as much as a good one.
+/// The pause after this many copies in a row have failed. A disk that is too small for the data stays so
+/// until someone acts, and each copy costs the master and the network as much as a good one.
 fn pause_before_copy_ms(failed_copies: u32) -> u64 {
     match failed_copies {
         0 => 0,
@@ -210,8 +210,9 @@ impl FollowTask {
         self.apply_rest().await;
     }
 
-    /// Waits until all that was received is in the slots, because this node may lead next. So nothing is thrown away here if the data do not fit: as
-    /// master this node loads them again (role.rs), and otherwise the next master sends everything.
+    /// Waits until all that was received is in the slots, because this node may lead next. So nothing is
+    /// thrown away here if the data do not fit: as master this node loads them again (role.rs), and otherwise
+    /// the next master sends everything.
     async fn apply_rest(&mut self) {
         loop {
             self.apply_waiting();
@@ -236,7 +237,8 @@ impl FollowTask {
         }
     }
 
-    /// Throws the data away, because they do not fit what the master has sent. Then the master sends everything.
+    /// Throws the data away, because they do not fit what the master has sent. Then the master sends
+    /// everything.
     async fn on_mismatch(&mut self, error: ReplayError) -> FollowError {
         tracing::warn!(%error, "the data do not match the log; they are thrown away and copied from the master");
         match self.start_over().await {
@@ -325,7 +327,8 @@ impl FollowTask {
     ) -> Result<R, FollowError> {
         let (member, epoch) = (self.context.member.clone(), self.target.epoch);
         let replaced = platform::spawn_blocking(move || member.run_for_master(epoch, work)).await??;
-        // If it found that records do not fit, that was about the old data. The new data would be thrown away, too.
+        // If it found that records do not fit, that was about the old data. The new data would be thrown
+        // away, too.
         self.applying = None;
         Ok(replaced)
     }
@@ -353,8 +356,8 @@ impl FollowTask {
         // Outdated data are set aside as a whole, so no master has less than this node.
         let is_outdated = store.directory().identity().outdated;
         let end = if is_outdated { LogPoint::default() } else { self.context.member.written() };
-        // With damaged images only a full copy helps, and this `first_lsn` makes the master send one. It refuses if it is behind this log's
-        // end, so that this node does not copy a master that has less.
+        // With damaged images only a full copy helps, and this `first_lsn` makes the master send one. It
+        // refuses if it is behind this log's end, so that this node does not copy a master that has less.
         let first_lsn = if store.is_damaged() { Lsn(u64::MAX) } else { log.first_lsn() };
         Message::Follow {
             shard: self.target.shard.0.to_vec(),
@@ -377,7 +380,8 @@ impl FollowTask {
         let heartbeat_ms = timeout_ms / 5 + 1;
         let mut heard_ms = platform::now_ms();
         let mut acknowledged = None;
-        // Nothing is acknowledged before the master has decided how to continue: a part of this log may have to be truncated.
+        // Nothing is acknowledged before the master has decided how to continue: a part of this log may have
+        // to be truncated.
         let mut is_agreed = false;
         let mut last_sent_ms = heard_ms;
         let mut received_bytes = reader.received_bytes();
@@ -439,8 +443,8 @@ impl FollowTask {
         }
     }
 
-    /// The positions to acknowledge. They are zero while images arrive or another shard's data are here, because this log says nothing
-    /// about the master's data then.
+    /// The positions to acknowledge. They are zero while images arrive or another shard's data are here,
+    /// because this log says nothing about the master's data then.
     fn ack(&self) -> [u64; 3] {
         if self.has_other_data() || self.copy.as_ref().is_some_and(|copy| copy.progress().is_some()) {
             return [0; 3];
@@ -461,7 +465,8 @@ impl FollowTask {
             }
         }
         if self.has_other_data() && !matches!(message, Message::Refused { .. } | Message::CopyBegins { .. }) {
-            // Not earlier: the node at the other end may be following this one, and then both would end up without data.
+            // Not earlier: the node at the other end may be following this one, and then both would end up
+            // without data.
             self.start_over().await?;
         }
         let needs_images = self.context.member.store.is_damaged();
@@ -503,7 +508,8 @@ impl FollowTask {
         }
     }
 
-    /// A log that has everything that was acknowledged to clients is complete again, even if it lost its end before.
+    /// A log that has everything that was acknowledged to clients is complete again, even if it lost its end
+    /// before.
     async fn trust_if_complete(&self, master_end: Lsn) -> Result<(), FollowError> {
         let member = self.context.member.clone();
         if !member.is_trusted() && member.store.is_complete() && member.written().lsn >= master_end {

@@ -1,5 +1,5 @@
-//! Which writes a master acknowledges while its in-sync set changes, and which changes it asks the metadata group for. The test plays the
-//! replicas.
+//! Which writes a master acknowledges while its in-sync set changes, and which changes it asks the metadata
+//! group for. The test plays the replicas.
 
 use holdfast_cluster::shard_register::ShardRegister;
 use holdfast_ids::{Incarnation, SlotSequence};

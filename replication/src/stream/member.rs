@@ -1,5 +1,6 @@
-//! This node as a member of its shard: the log positions that it reports to others, and its fence, the epoch below which it accepts
-//! nothing. All code that changes the log because a master asked for it goes through here.
+//! This node as a member of its shard: the log positions that it reports to others, and its fence, the epoch
+//! below which it accepts nothing. All code that changes the log because a master asked for it goes through
+//! here.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,10 +32,11 @@ const STREAM_IS_UP: u64 = 0;
 pub struct ShardMember {
     /// The node's data.
     pub store: Arc<Store>,
-    /// Held during work for a master, which may take seconds, for example to copy or truncate the log. Raising the fence waits for it.
+    /// Held during work for a master, which may take seconds, for example to copy or truncate the log.
+    /// Raising the fence waits for it.
     working: LongMutex<()>,
-    /// The shard and its oldest accepted epoch; each shard counts its own epochs. Held only for a moment, so that the bus's thread never
-    /// waits for a disk here.
+    /// The shard and its oldest accepted epoch; each shard counts its own epochs. Held only for a moment, so
+    /// that the bus's thread never waits for a disk here.
     fence: Mutex<(ShardId, Epoch)>,
     stream_down_since_ms: AtomicU64,
     /// If one write or sync takes longer than this, the disk counts as hanging.
@@ -46,8 +48,8 @@ pub struct ShardMember {
 }
 
 impl ShardMember {
-    /// The member as it is after a start: its fence is the epoch of its log. If one write or sync takes longer than `disk_patience_ms`,
-    /// this node reports that its log cannot be written.
+    /// The member as it is after a start: its fence is the epoch of its log. If one write or sync takes
+    /// longer than `disk_patience_ms`, this node reports that its log cannot be written.
     pub fn new(store: Arc<Store>, now_ms: u64, disk_patience_ms: u64) -> Arc<Self> {
         let fence = Mutex::new((store.shard_id(), store.log().epoch()));
         Arc::new(Self {
@@ -61,8 +63,8 @@ impl ShardMember {
         })
     }
 
-    /// From now on accepts nothing of an epoch of `shard` below `epoch`, and nothing of another shard. Work for an older epoch that is
-    /// under way is finished when this returns. May wait for the disk.
+    /// From now on accepts nothing of an epoch of `shard` below `epoch`, and nothing of another shard. Work
+    /// for an older epoch that is under way is finished when this returns. May wait for the disk.
     pub fn raise_fence(&self, shard: ShardId, epoch: Epoch) {
         let _working = self.working.lock();
         let mut fence = self.fence.lock();
@@ -94,20 +96,22 @@ impl ShardMember {
         Ok(work(&self.store))
     }
 
-    /// Whether the log is sure to have everything that this node ever acknowledged. A log that was thrown away for a full copy is not,
-    /// however much of it has been copied again.
+    /// Whether the log is sure to have everything that this node ever acknowledged. A log that was thrown
+    /// away for a full copy is not, however much of it has been copied again.
     pub fn is_trusted(&self) -> bool {
         self.store.directory().is_log_complete()
     }
 
-    /// Notes durably that the log is complete: this node leads, or has caught up with its master. May wait for the disk.
+    /// Notes durably that the log is complete: this node leads, or has caught up with its master. May wait
+    /// for the disk.
     pub fn set_trusted(&self) {
         if let Err(error) = self.store.directory().mark_log_complete() {
             tracing::warn!(%error, "the log is complete, but that cannot be stored: after a restart this node does not trust its log");
         }
     }
 
-    /// Notes that the log stream from the master is up (or that this node is the master), or that it has been down since `now_ms`.
+    /// Notes that the log stream from the master is up (or that this node is the master), or that it has been
+    /// down since `now_ms`.
     pub fn set_stream(&self, up: bool, now_ms: u64) {
         if up {
             self.stream_down_since_ms.store(STREAM_IS_UP, Ordering::Relaxed);
@@ -119,8 +123,9 @@ impl ShardMember {
         }
     }
 
-    /// The log's positions for the cluster core. The bus's thread calls this all the time, so it waits neither for a disk nor for work that
-    /// a master asked for. The fence in it shows the others that older work is finished.
+    /// The log's positions for the cluster core. The bus's thread calls this all the time, so it waits
+    /// neither for a disk nor for work that a master asked for. The fence in it shows the others that older
+    /// work is finished.
     pub fn positions(&self, now_ms: u64) -> LogReport {
         // The fence is read first, so that the other values are never older than it.
         let fence = self.fence();
@@ -129,7 +134,8 @@ impl ShardMember {
         LogReport {
             shard: self.store.shard_id(),
             fence,
-            // After the log was thrown away, the LSN at which the new one begins does not show how much data this node has.
+            // After the log was thrown away, the LSN at which the new one begins does not show how much data
+            // this node has.
             written: if self.store.has_abandoned_log() { LogPoint::default() } else { self.written() },
             durable_lsn: log.positions().durable_lsn(),
             applied_lsn: self.store.applied_lsn(),

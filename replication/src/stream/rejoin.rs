@@ -1,4 +1,5 @@
-//! Decides how a replica continues with a master: from where their logs part, or with a full copy. A pure function: it touches no log.
+//! Decides how a replica continues with a master: from where their logs part, or with a full copy. A pure
+//! function: it touches no log.
 
 use holdfast_ids::Lsn;
 
@@ -9,9 +10,11 @@ use crate::log_span::{LogSpan, common_point};
 pub enum Rejoin {
     /// Its log is the beginning of the master's log. The master sends the log from here.
     Continue(Lsn),
-    /// Its log is the same as the master's up to here. It sets the rest aside; then the master sends the log from here.
+    /// Its log is the same as the master's up to here. It sets the rest aside; then the master sends the log
+    /// from here.
     TruncateTo(Lsn),
-    /// The master does not have the bytes that the replica lacks, or the logs have nothing in common. Everything is copied.
+    /// The master does not have the bytes that the replica lacks, or the logs have nothing in common.
+    /// Everything is copied.
     FullCopy,
     /// The master's log is behind the replica's log, so the replica must not follow it.
     MasterBehind,
@@ -19,8 +22,8 @@ pub enum Rejoin {
 
 /// Decides how `replica` follows `master`.
 ///
-/// A master whose end (epoch, LSN) is below the replica's is never followed. A node that was rightly promoted has begun a newer epoch in
-/// its log, so its end is ahead, however long the replica's log is.
+/// A master whose end (epoch, LSN) is below the replica's is never followed. A node that was rightly promoted
+/// has begun a newer epoch in its log, so its end is ahead, however long the replica's log is.
 pub fn rejoin(master: &LogSpan, replica: &LogSpan) -> Rejoin {
     if replica.end > master.end {
         return Rejoin::MasterBehind;

@@ -1,5 +1,5 @@
-//! Repairs damage in one member's log with bytes from another member, over real sockets. If no member has the bytes, the replica that needs
-//! them gets a full copy.
+//! Repairs damage in one member's log with bytes from another member, over real sockets. If no member has the
+//! bytes, the replica that needs them gets a full copy.
 
 use std::fs;
 use std::os::unix::fs::FileExt;

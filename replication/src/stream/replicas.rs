@@ -1,5 +1,6 @@
-//! What a master knows of its replicas, and what follows from it: which part of the log is kept for them, which writes may be acknowledged
-//! to clients, which replicas should be in the in-sync set, and what clients are shown.
+//! What a master knows of its replicas, and what follows from it: which part of the log is kept for them,
+//! which writes may be acknowledged to clients, which replicas should be in the in-sync set, and what clients
+//! are shown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,14 +22,17 @@ use crate::status::replication::ReplicaInfo;
 /// What clients are shown of the replicas and the in-sync set.
 mod status;
 
-/// A replica may join the in-sync set when it has been streaming for this time, or longer if it has been dropped often.
+/// A replica may join the in-sync set when it has been streaming for this time, or longer if it has been
+/// dropped often.
 const STEADY_MS: u64 = 300;
-/// For a replica that comes and goes, the time grows up to sixteen times: each time it goes, writes wait for `replica-lag-max`.
+/// For a replica that comes and goes, the time grows up to sixteen times: each time it goes, writes wait for
+/// `replica-lag-max`.
 const STEADY_DOUBLED_MAX: u32 = 4;
 /// A drop is forgotten when the replica was not dropped again for this time.
 const DROPS_MS: u64 = 60_000;
-/// A replica may join the in-sync set when it acknowledged what it last owed within this share of `replica-lag-max`. It is three quarters,
-/// because a replica with `appendfsync everysec` takes a second when the master waits for its disk.
+/// A replica may join the in-sync set when it acknowledged what it last owed within this share of
+/// `replica-lag-max`. It is three quarters, because a replica with `appendfsync everysec` takes a second when
+/// the master waits for its disk.
 const ACK_SHARE_OF_LAG_MAX: (u64, u64) = (3, 4);
 /// A replica that announced that it leaves counts as leaving for this time.
 const LEAVES_MS: u64 = 10_000;
@@ -60,12 +64,14 @@ struct Replica {
     since_ms: u64,
     /// The end of the log that it still has to acknowledge, and since when it owes it.
     unacked: Option<(Lsn, u64)>,
-    /// How long it took to acknowledge what it last owed on this connection; `None` if it has not done so yet.
+    /// How long it took to acknowledge what it last owed on this connection; `None` if it has not done so
+    /// yet.
     last_ack_took_ms: Option<u64>,
     /// It has all images of a full copy, but not yet the log up to this LSN, which was written meanwhile.
     completes_copy_at: Option<Lsn>,
-    /// It was told to truncate its log at this LSN, or to throw it away (zero). An acknowledgement of a longer log is from before that.
-    /// (Older versions acknowledge the end of their log before they have read how to continue.)
+    /// It was told to truncate its log at this LSN, or to throw it away (zero). An acknowledgement of a
+    /// longer log is from before that. (Older versions acknowledge the end of their log before they have read
+    /// how to continue.)
     truncates_at: Option<Lsn>,
     /// The number of its connection. The late end of an older connection says nothing about a newer one.
     connection: u64,
@@ -94,8 +100,9 @@ impl Replica {
         now_ms < self.leaves_until_ms
     }
 
-    /// Whether it acknowledged what it last owed in time. (A replica that has been behind since before this master's epoch has not. What
-    /// this node knows of earlier epochs keeps it out of the set as well, so the sabotage switches off both.)
+    /// Whether it acknowledged what it last owed in time. (A replica that has been behind since before this
+    /// master's epoch has not. What this node knows of earlier epochs keeps it out of the set as well, so the
+    /// sabotage switches off both.)
     fn acks_within(&self, lag_max_ms: u64) -> bool {
         let is_in_time = |ms| ms * ACK_SHARE_OF_LAG_MAX.1 <= lag_max_ms * ACK_SHARE_OF_LAG_MAX.0;
         self.last_ack_took_ms.is_some_and(is_in_time) || sabotage::is_on(Switch::EarlierEpochsForgotten)
@@ -134,7 +141,8 @@ struct State {
     role: ReplicationRole,
     /// The rule in force.
     write_ack: WriteAck,
-    /// `write-ack local` was configured. It takes effect when everything logged until then is committed under the stricter rule.
+    /// `write-ack local` was configured. It takes effect when everything logged until then is committed under
+    /// the stricter rule.
     relax_at: Option<Lsn>,
     replicas: BTreeMap<NodeId, Replica>,
     /// The other members of this node's shard in the registry.
@@ -218,8 +226,9 @@ impl Replicas {
         Arc::new(this)
     }
 
-    /// Sets `write-ack`. The stricter rule holds when this returns. The weaker rule holds when every write that began under the stricter
-    /// one is committed under it, so that no write becomes weaker while its client waits.
+    /// Sets `write-ack`. The stricter rule holds when this returns. The weaker rule holds when every write
+    /// that began under the stricter one is committed under it, so that no write becomes weaker while its
+    /// client waits.
     pub fn set_write_ack(&self, write_ack: WriteAck) {
         let mut state = self.state.lock();
         let relaxes = state.write_ack == WriteAck::InSync && write_ack == WriteAck::Local;
@@ -233,7 +242,8 @@ impl Replicas {
         self.update(&mut state);
     }
 
-    /// Takes over the shard's register. Log is kept for the other members of the shard, even while they are away.
+    /// Takes over the shard's register. Log is kept for the other members of the shard, even while they are
+    /// away.
     pub fn set_members(&self, members: BTreeSet<NodeId>, register: &ShardRegister) {
         let ShardRegister { in_sync, write_ack, generation, .. } = register;
         let mut state = self.state.lock();
@@ -278,7 +288,8 @@ impl Replicas {
         }
     }
 
-    /// Counts everything up to `end` as acknowledged, because clients get their answers as soon as another node leads after a handover.
+    /// Counts everything up to `end` as acknowledged, because clients get their answers as soon as another
+    /// node leads after a handover.
     pub fn count_as_acknowledged(&self, end: Lsn) {
         self.state.lock().keeper.note_acknowledged(end);
     }
@@ -289,14 +300,16 @@ impl Replicas {
         acknowledged_lsn.max(self.store.log().positions().committed_lsn())
     }
 
-    /// Whether this node's lease lets it serve as master at this moment, so that no other node has led the shard since its epoch began.
+    /// Whether this node's lease lets it serve as master at this moment, so that no other node has led the
+    /// shard since its epoch began.
     pub fn has_lease(&self) -> bool {
         platform::now_ms() < self.status.lease_until_ms()
     }
 
-    /// The change of the in-sync set to ask the metadata group for now, if any. Writes wait for a replica that is to be added from here on,
-    /// until [`Replicas::set_members`] brings a newer generation of the register. A replica that has been away for `away_ms_max`
-    /// is dropped even if it owes nothing. Under `write-ack local` the set is not kept, and the register is to say so.
+    /// The change of the in-sync set to ask the metadata group for now, if any. Writes wait for a replica
+    /// that is to be added from here on, until [`Replicas::set_members`] brings a newer generation of the
+    /// register. A replica that has been away for `away_ms_max` is dropped even if it owes nothing. Under
+    /// `write-ack local` the set is not kept, and the register is to say so.
     pub fn plan_in_sync_change(&self, lag_max_ms: u64, away_ms_max: u64) -> Option<InSyncChange> {
         let mut state = self.state.lock();
         if !matches!(state.role, ReplicationRole::Master(_)) {
@@ -337,7 +350,8 @@ impl Replicas {
         let positions = self.store.log().positions();
         state.keeper.note_acknowledged(positions.committed_lsn());
         let change = state.keeper.plan(&followers, lag_max_ms);
-        // From here on writes are acknowledged by the rule that the plan needs, and everything acknowledged until now is known.
+        // From here on writes are acknowledged by the rule that the plan needs, and everything acknowledged
+        // until now is known.
         self.update(&mut state);
         let may_ask = |change: &SetChange| state.keeper.may_ask(change, &followers, positions.durable_lsn());
         let wanted = state.in_sync_change(change.filter(may_ask)?);
@@ -359,8 +373,8 @@ impl Replicas {
         self.begin_at(node, written, None)
     }
 
-    /// Notes that a replica is connected and continues at `truncation_lsn` after it has truncated its log there. Returns the
-    /// connection's number.
+    /// Notes that a replica is connected and continues at `truncation_lsn` after it has truncated its log
+    /// there. Returns the connection's number.
     pub fn begin_truncating(&self, node: NodeId, truncation_lsn: Lsn) -> u64 {
         self.begin_at(node, truncation_lsn, Some(truncation_lsn))
     }
@@ -371,7 +385,8 @@ impl Replicas {
         self.begin(node, Stage::Streaming, progress, truncates_at)
     }
 
-    /// Notes that a replica is connected and gets a full copy, then the log from `start_lsn`. Returns the connection's number.
+    /// Notes that a replica is connected and gets a full copy, then the log from `start_lsn`. Returns the
+    /// connection's number.
     pub fn begin_copying(&self, node: NodeId, start_lsn: Lsn) -> u64 {
         self.begin(node, Stage::Copying(start_lsn), ReplicaProgress::default(), Some(Lsn::ZERO))
     }
@@ -436,8 +451,8 @@ impl Replicas {
         self.change(node, connection, |replica| replica.heard_ms = platform::now_ms());
     }
 
-    /// Notes that a replica leaves, so that it is dropped from the in-sync set. If it is still there after `LEAVES_MS`, because the
-    /// cluster refused the change for which it left, it may join the set again.
+    /// Notes that a replica leaves, so that it is dropped from the in-sync set. If it is still there after
+    /// `LEAVES_MS`, because the cluster refused the change for which it left, it may join the set again.
     pub fn on_leave(&self, node: NodeId, connection: u64) {
         self.change(node, connection, |replica| replica.leaves_until_ms = platform::now_ms() + LEAVES_MS);
     }
@@ -459,7 +474,8 @@ impl Replicas {
         }
     }
 
-    /// Milliseconds since the replica's last message on this connection. `None` if it is no replica any more or has a newer connection.
+    /// Milliseconds since the replica's last message on this connection. `None` if it is no replica any more
+    /// or has a newer connection.
     pub fn silent_ms(&self, node: NodeId, connection: u64) -> Option<u64> {
         let state = self.state.lock();
         let replica = state.replicas.get(&node).filter(|replica| replica.connection == connection)?;
@@ -494,10 +510,12 @@ impl Replicas {
             Stage::Away => None,
         });
         let for_full_copy = copying.chain(state.moves_need.values().copied()).min();
-        // The position of a replica that has not told one is unknown: for it as much log is kept as the limit allows.
+        // The position of a replica that has not told one is unknown: for it as much log is kept as the limit
+        // allows.
         let position =
             |node: &NodeId| state.replicas.get(node).map_or(Lsn::ZERO, |replica| replica.progress.written);
-        // Without a cluster no replica is in a registry. Each one that has followed since this node leads may come back.
+        // Without a cluster no replica is in a registry. Each one that has followed since this node leads may
+        // come back.
         let for_lagging_replicas = state.members.iter().chain(state.replicas.keys()).map(position).min();
         self.store.set_needed_by_replicas(NeededByReplicas { for_full_copy, for_lagging_replicas });
         let now_ms = platform::now_ms();

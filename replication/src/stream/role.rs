@@ -1,5 +1,6 @@
-//! Makes this node master or replica, as the cluster core orders. One task carries out the orders one after the other, because some of them
-//! wait for the disk. It reports when each is done, and where the log ends then.
+//! Makes this node master or replica, as the cluster core orders. One task carries out the orders one after
+//! the other, because some of them wait for the disk. It reports when each is done, and where the log ends
+//! then.
 
 use std::sync::Arc;
 
@@ -42,13 +43,14 @@ pub enum Order {
     },
     /// The handover is over: let writes go on.
     Resume,
-    /// Close the slots for a CLUSTER RESET. They stay closed until [`Self::Reset`] or [`Self::Reopen`], whatever is ordered in between: the
-    /// reset would throw away what is written meanwhile.
+    /// Close the slots for a CLUSTER RESET. They stay closed until [`Self::Reset`] or [`Self::Reopen`],
+    /// whatever is ordered in between: the reset would throw away what is written meanwhile.
     CloseForReset {
         /// Notified when they are closed.
         done: oneshot::Sender<()>,
     },
-    /// The CLUSTER RESET has failed. If this node leads, its slots open again, but not during a handover or an election.
+    /// The CLUSTER RESET has failed. If this node leads, its slots open again, but not during a handover or
+    /// an election.
     Reopen,
     /// Start again with no data (CLUSTER RESET).
     Reset {
@@ -110,7 +112,8 @@ pub struct RoleKeeper {
     follower: Option<Follower>,
     /// The role that could not be taken because the log cannot be written. It is tried again.
     pending_role: Option<(ShardId, Epoch, Role)>,
-    /// The epoch of the last handover for which writes were paused, and where the log ended then. The new master has all of that log.
+    /// The epoch of the last handover for which writes were paused, and where the log ended then. The new
+    /// master has all of that log.
     last_handover: Option<(Epoch, LogPoint)>,
     /// A CLUSTER RESET is under way: the slots stay closed.
     is_resetting: bool,
@@ -118,7 +121,8 @@ pub struct RoleKeeper {
 }
 
 impl RoleKeeper {
-    /// Starts the task, which runs until it gets [`Order::Stop`]. No command may change slots before this node is master.
+    /// Starts the task, which runs until it gets [`Order::Stop`]. No command may change slots before this
+    /// node is master.
     pub fn start(
         context: Arc<FollowerContext>,
         replicas: Arc<Replicas>,
@@ -164,7 +168,8 @@ impl RoleKeeper {
         self.leave_role().await;
     }
 
-    /// The next order. If the last role could not be taken and no other order arrives, that role is ordered again.
+    /// The next order. If the last role could not be taken and no other order arrives, that role is ordered
+    /// again.
     async fn next_order(&self, orders: &mut mpsc::UnboundedReceiver<Order>) -> Option<Order> {
         let Some((shard, epoch, role)) = self.pending_role else { return orders.recv().await };
         let again = Order::Role { shard, epoch, role };
@@ -176,7 +181,8 @@ impl RoleKeeper {
             Order::Fence { shard, epoch } => self.fence(shard, epoch).await,
             Order::Role { shard, epoch, role: Role::Master } => {
                 let result = self.lead(shard, epoch).await;
-                // The cluster has decided and takes this node for the master, so it does not repeat the order.
+                // The cluster has decided and takes this node for the master, so it does not repeat the
+                // order.
                 let is_full = matches!(result, Err(RoleError::Append(AppendError::NoSpace)));
                 self.pending_role = is_full.then_some((shard, epoch, Role::Master));
                 result
@@ -217,7 +223,8 @@ impl RoleKeeper {
             Order::Reset { node, shard, done } => {
                 (self.pending_role, self.is_resetting) = (None, false);
                 self.leave_role().await;
-                // A checkpoint that waits for the members of the former shard ends now. Else it would keep the reset waiting.
+                // A checkpoint that waits for the members of the former shard ends now. Else it would keep
+                // the reset waiting.
                 self.context.member.store.log().positions().drop_waiting_replies();
                 // A handover that was under way ends with the old membership.
                 self.last_handover = None;
@@ -278,8 +285,9 @@ impl RoleKeeper {
                 member.store.slots().close_to_commands();
             }
             member.raise_fence(shard, epoch);
-            // From here on this node reports its positions, which do not count what is still in memory. If the log cannot be written, the
-            // election goes on without that: another node can lead, since this one has stopped anyway.
+            // From here on this node reports its positions, which do not count what is still in memory. If
+            // the log cannot be written, the election goes on without that: another node can lead, since this
+            // one has stopped anyway.
             if let Err(error) = member.write_appended() {
                 tracing::warn!(%error, "the log cannot be written: the election counts what was written before");
             }
@@ -291,8 +299,8 @@ impl RoleKeeper {
         Ok(())
     }
 
-    /// Syncs the log. The winner may be alone in the in-sync set, and then wins only when its log is on its disk. Nothing else waits for
-    /// this.
+    /// Syncs the log. The winner may be alone in the in-sync set, and then wins only when its log is on its
+    /// disk. Nothing else waits for this.
     fn sync_for_election(&self) {
         let member = self.context.member.clone();
         platform::spawn(async move {
@@ -358,7 +366,8 @@ impl RoleKeeper {
         }
         self.run_blocking(move |member| {
             member.write_appended()?;
-            // Data of another shard are thrown away only when the master has sent something in their place (follower.rs).
+            // Data of another shard are thrown away only when the master has sent something in their place
+            // (follower.rs).
             member.raise_fence(target.shard, target.epoch);
             Ok(())
         })
@@ -379,7 +388,8 @@ impl RoleKeeper {
                 let end = member.write_appended()?;
                 let log = member.store.log();
                 if log.fsync_policy() == FsyncPolicy::Always {
-                    // The successor may only have written these records, and it answers for them as soon as it leads.
+                    // The successor may only have written these records, and it answers for them as soon as
+                    // it leads.
                     log.sync()?;
                 }
                 Ok(end)

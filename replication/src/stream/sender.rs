@@ -1,5 +1,6 @@
-//! At the master: sends the log and full copies to one replica. It reads the log's files; what was written just now is still in the
-//! kernel's page cache. So a slow or absent replica costs the master only the memory of one chunk and of the socket's buffer.
+//! At the master: sends the log and full copies to one replica. It reads the log's files; what was written
+//! just now is still in the kernel's page cache. So a slow or absent replica costs the master only the memory
+//! of one chunk and of the socket's buffer.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -31,7 +32,8 @@ use crate::wire::log_stream::{CopyProgress, Message};
 const CHUNK_BYTES: usize = 256 << 10;
 /// At most this many pieces of a slot's image, of about a megabyte each, wait for the replica to take them.
 const PIECES_AHEAD_MAX: usize = 2;
-/// If a replica is further behind than this, the log may have to be read from the disk. That is done on another thread.
+/// If a replica is further behind than this, the log may have to be read from the disk. That is done on
+/// another thread.
 const NEAR_BYTES: u64 = 1 << 20;
 
 /// The shard that this node leads, and at which epoch.
@@ -97,7 +99,8 @@ pub struct Sender {
     logged_refusals: Mutex<BTreeMap<NodeId, Cause>>,
     /// The source of log bytes that are damaged on this node.
     byte_source: Arc<LogByteSource>,
-    /// Damage in the log that could not be repaired. A replica that needs the log from below this LSN gets a full copy.
+    /// Damage in the log that could not be repaired. A replica that needs the log from below this LSN gets a
+    /// full copy.
     unreadable: Mutex<Option<Lsn>>,
 }
 
@@ -229,7 +232,8 @@ impl Sender {
     ) -> Result<std::convert::Infallible, SendError> {
         loop {
             let store = self.member.store.clone();
-            // Without a lease another node may have led the shard since: perhaps the asking one, whose metadata can be older than its log.
+            // Without a lease another node may have led the shard since: perhaps the asking one, whose
+            // metadata can be older than its log.
             let leads = (*self.mastership.borrow())
                 .filter(|leads| leads.shard == store.shard_id() && self.replicas.has_lease());
             let leads = leads.map(|leads| leads.epoch);
@@ -251,7 +255,8 @@ impl Sender {
         }
     }
 
-    /// The log cannot be read at `at`: has it repaired there. If that fails, replicas that need it get a full copy.
+    /// The log cannot be read at `at`: has it repaired there. If that fails, replicas that need it get a full
+    /// copy.
     async fn repair(&self, at: Lsn, fault: ReadError) -> Result<(), SendError> {
         tracing::warn!(%fault, lsn = at.0, "the log cannot be read for a replica; its segment is verified and repaired first");
         let (store, byte_source) = (self.member.store.clone(), self.byte_source.clone());
@@ -316,7 +321,8 @@ impl Stream<'_> {
         self.sender.member.store.log()
     }
 
-    /// A message belongs to the epoch in which it is sent. Checks that this node still leads at that epoch, with the same log.
+    /// A message belongs to the epoch in which it is sent. Checks that this node still leads at that epoch,
+    /// with the same log.
     fn check_still_master(&self) -> Result<(), SendError> {
         if *self.sender.mastership.borrow() != Some(self.mastership) {
             Err(SendError::NotMaster)
@@ -418,7 +424,8 @@ impl Stream<'_> {
             StartPoint::Log(at) => at,
             StartPoint::Images { first_slot, start_lsn } => {
                 self.send_images(first_slot, writer).await?;
-                // So that the replica learns at once that it has everything, even if nothing is written to the log.
+                // So that the replica learns at once that it has everything, even if nothing is written to
+                // the log.
                 self.heartbeat(writer).await?;
                 start_lsn
             }
@@ -427,7 +434,8 @@ impl Stream<'_> {
         let mut repaired = None;
         // A group of records that is too long for one message is sent in several.
         let mut is_within_group = false;
-        // Reused for each chunk: the kernel would have to clear newly allocated memory of this size every time.
+        // Reused for each chunk: the kernel would have to clear newly allocated memory of this size every
+        // time.
         let mut buffer = Vec::new();
         loop {
             // Registered before the position is read, so that nothing written in between goes unnoticed.
@@ -438,7 +446,8 @@ impl Stream<'_> {
             if at < written {
                 let (next, bytes) =
                     match self.read(at, written, is_within_group, std::mem::take(&mut buffer)).await {
-                        // Repaired only once: if it still cannot be read after that, there is another problem.
+                        // Repaired only once: if it still cannot be read after that, there is another
+                        // problem.
                         Err(SendError::Read(fault @ ReadError::File { .. })) if repaired != Some(at) => {
                             self.sender.repair(at, fault).await?;
                             repaired = Some(at);
@@ -479,7 +488,8 @@ impl Stream<'_> {
         Ok(done.map_err(|error| SendError::Image(error.to_string()))??)
     }
 
-    /// Sends an image of each slot, each as of its own moment. The log since before the first image then brings all slots to one state.
+    /// Sends an image of each slot, each as of its own moment. The log since before the first image then
+    /// brings all slots to one state.
     async fn send_images(&self, first_slot: u16, writer: &mut BusWriter) -> Result<(), SendError> {
         let epoch = self.mastership.epoch.0;
         let mut builder = ImageBuilder::new(Compression::Lz4);
@@ -534,7 +544,8 @@ impl Stream<'_> {
                     };
                     replicas.on_ack(self.peer, connection, progress);
                 }
-                // An acknowledgement of another epoch says nothing about this one; it only shows that the replica is alive.
+                // An acknowledgement of another epoch says nothing about this one; it only shows that the
+                // replica is alive.
                 Message::Ack { .. } | Message::Heartbeat { .. } => {
                     replicas.on_heartbeat(self.peer, connection)
                 }
@@ -551,7 +562,8 @@ impl Stream<'_> {
         }
     }
 
-    /// Has the replica dropped from the in-sync set at once. If this master stays alone in the set, its log has to be on its disk first.
+    /// Has the replica dropped from the in-sync set at once. If this master stays alone in the set, its log
+    /// has to be on its disk first.
     fn request_removal(&self) {
         let member = self.sender.member.clone();
         member.changed.notify_one();

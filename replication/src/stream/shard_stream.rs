@@ -1,4 +1,5 @@
-//! The parts of a node that copy its shard's log, connected with each other. Each driver (with or without a cluster) has one of these.
+//! The parts of a node that copy its shard's log, connected with each other. Each driver (with or without a
+//! cluster) has one of these.
 
 use std::sync::Arc;
 
@@ -49,8 +50,9 @@ pub struct ShardStream {
 }
 
 impl ShardStream {
-    /// Connects the parts and starts the task that carries out orders; call it within the runtime of the streams. Returns the reports of
-    /// that task, too. No command may change slots before this node is master.
+    /// Connects the parts and starts the task that carries out orders; call it within the runtime of the
+    /// streams. Returns the reports of that task, too. No command may change slots before this node is
+    /// master.
     pub fn start(
         store: Arc<Store>,
         config: StreamConfig,

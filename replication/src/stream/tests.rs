@@ -1,4 +1,5 @@
-//! Masters and replicas of one shard over real sockets on free ports of 127.0.0.1. The test gives the orders in place of the cluster core.
+//! Masters and replicas of one shard over real sockets on free ports of 127.0.0.1. The test gives the orders
+//! in place of the cluster core.
 
 #[path = "in_sync_tests.rs"]
 mod in_sync_tests;

@@ -16,8 +16,9 @@ use crate::wire::slot_transfer::Message;
 /// This node learns of a decision at most about this much later than the other nodes.
 const DECISION_DELAY_MS_MAX: u64 = 2000;
 
-/// Moves slots to `to`, whichever master has them. The returned future ends when they have moved and this node knows it. A move to this node
-/// is listed before this returns, so that the client that ordered it can look at it and cancel it.
+/// Moves slots to `to`, whichever master has them. The returned future ends when they have moved and this
+/// node knows it. A move to this node is listed before this returns, so that the client that ordered it can
+/// look at it and cancel it.
 ///
 /// # Errors
 /// The future's, when the slots have not moved.

@@ -1,5 +1,5 @@
-//! What source and target of a move share: the registry, this node's mastership, proposals and their outcome, and the end of interrupted
-//! moves.
+//! What source and target of a move share: the registry, this node's mastership, proposals and their outcome,
+//! and the end of interrupted moves.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +27,8 @@ use crate::stream::sender::Mastership;
 const LOOK_AGAIN_MS: u64 = 1;
 /// Pause between two attempts to make a proposal void, and to end an interrupted move.
 pub(super) const PAUSE_MS: u64 = 50;
-/// Waits at most this long for something that should happen soon. The other side waits for an answer for a node timeout.
+/// Waits at most this long for something that should happen soon. The other side waits for an answer for a
+/// node timeout.
 pub(super) const PATIENCE_MS: u64 = 3000;
 /// Pause between two checks while nothing has changed.
 const IDLE_MS: u64 = 60_000;
@@ -38,7 +39,8 @@ pub struct MoveContext {
     pub me: SharedIdentity,
     /// This node's data.
     pub member: Arc<ShardMember>,
-    /// This node's replicas. They determine how far the log is committed. They also keep the log that a move needs.
+    /// This node's replicas. They determine how far the log is committed. They also keep the log that a move
+    /// needs.
     pub replicas: Arc<Replicas>,
     /// Where the server sees the moves.
     pub status: Arc<Status>,
@@ -66,8 +68,8 @@ impl MoveContext {
         self.group_state.borrow().registry.clone()
     }
 
-    /// This node's shard with its register. `None` if this node does not lead it in this mastership, or an election or handover is under
-    /// way.
+    /// This node's shard with its register. `None` if this node does not lead it in this mastership, or an
+    /// election or handover is under way.
     pub fn led_shard(&self, mastership: Mastership) -> Option<(ShardId, Expected)> {
         let registry = self.registry();
         let (shard, register) = registry.shard_of(self.me.identity().node)?;
@@ -89,16 +91,16 @@ impl MoveContext {
         self.requests.send(Request::Propose(change)).await
     }
 
-    /// Whether the metadata group decides within this time what this node proposes. It does not while it has no leader, or when this node does not
-    /// reach the leader.
+    /// Whether the metadata group decides within this time what this node proposes. It does not while it has
+    /// no leader, or when this node does not reach the leader.
     pub async fn group_decides(&self, within_ms: u64) -> bool {
         // The cluster uses these rules already, so this changes nothing, however late it is decided.
         let change = Change::BeginRules { rules: self.registry().rules };
         matches!(platform::within_ms(within_ms, self.propose(change)).await, Some(Ok(_)))
     }
 
-    /// Has the registry give the slots to the shard `to` with `change`. Returns when their owner is decided and this node's commands are
-    /// routed by it. `own` is as for [`Self::have_moved`].
+    /// Has the registry give the slots to the shard `to` with `change`. Returns when their owner is decided
+    /// and this node's commands are routed by it. `own` is as for [`Self::have_moved`].
     ///
     /// # Errors
     /// When the slots have not moved, and `change` cannot move them any more.
@@ -110,16 +112,17 @@ impl MoveContext {
         own: &(ShardId, Expected),
     ) -> Result<(), RequestFailure> {
         let answer = self.propose(change).await;
-        // Only the registry tells whether the slots have moved, whatever the answer is. A change can be made long before this node has the
-        // new registry: its disk may hang, or the node that feeds it. And what is refused may have been made by an earlier attempt.
+        // Only the registry tells whether the slots have moved, whatever the answer is. A change can be made
+        // long before this node has the new registry: its disk may hang, or the node that feeds it. And what
+        // is refused may have been made by an earlier attempt.
         let have_moved = self.have_moved(slots, to, own).await;
         self.wait_for_routes().await;
         // If the change was made, but another shard has the slots now, they have moved on.
         if have_moved { Ok(()) } else { answer.map(drop) }
     }
 
-    /// Whether the slots have moved to the shard `to`. Waits until no proposal can change the answer any more. `own` is this node's shard
-    /// with its register at the time when this node agreed to the move.
+    /// Whether the slots have moved to the shard `to`. Waits until no proposal can change the answer any
+    /// more. `own` is this node's shard with its register at the time when this node agreed to the move.
     pub async fn have_moved(&self, slots: &[SlotRange], to: ShardId, own: &(ShardId, Expected)) -> bool {
         loop {
             let registry = self.registry();
@@ -166,8 +169,9 @@ impl MoveContext {
         true
     }
 
-    /// Waits until the log is on this node's disk up to its end, whatever `appendfsync` is. The replicas' disks are not waited for: after a
-    /// power cut of all members no replica leads before it has asked this node.
+    /// Waits until the log is on this node's disk up to its end, whatever `appendfsync` is. The replicas'
+    /// disks are not waited for: after a power cut of all members no replica leads before it has asked this
+    /// node.
     ///
     /// # Errors
     /// When the disk cannot be written.
@@ -182,7 +186,8 @@ impl MoveContext {
         }
     }
 
-    /// Ends interrupted moves, whenever this node begins to lead, a slot's owner changes, or a move has ended.
+    /// Ends interrupted moves, whenever this node begins to lead, a slot's owner changes, or a move has
+    /// ended.
     pub async fn end_interrupted_moves(self: Arc<Self>) {
         let (mut mastership, mut group_state) = (self.mastership.clone(), self.group_state.clone());
         let mut seen = None;

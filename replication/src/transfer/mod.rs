@@ -1,5 +1,6 @@
-//! Moves slots from a source master to a target master of another shard, while clients use them: the slots are copied, then closed for a
-//! moment, then one change of the registry gives them to the target's shard. Modules in layer order, lowest first.
+//! Moves slots from a source master to a target master of another shard, while clients use them: the slots
+//! are copied, then closed for a moment, then one change of the registry gives them to the target's shard.
+//! Modules in layer order, lowest first.
 //!
 //! | step | done by | if a master fails during it |
 //! |---|---|---|

@@ -1,6 +1,7 @@
-//! The source's side of a move: slots of this shard go to the master of another one. Clients use them until the target has nearly
-//! everything. Then the slots are closed for some milliseconds, in which the last records are sent and the registry gives the slots to the
-//! target's shard. If anything fails before that, the slots stay here and are served.
+//! The source's side of a move: slots of this shard go to the master of another one. Clients use them until
+//! the target has nearly everything. Then the slots are closed for some milliseconds, in which the last
+//! records are sent and the registry gives the slots to the target's shard. If anything fails before that,
+//! the slots stay here and are served.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -24,26 +25,30 @@ use crate::stream::sender::Mastership;
 use crate::wire::frame::FrameKind;
 use crate::wire::slot_transfer::{Message, Record};
 
-/// Slots with about this many bytes of memory are moved together. The log since the beginning of their copy is kept.
+/// Slots with about this many bytes of memory are moved together. The log since the beginning of their copy
+/// is kept.
 const PART_BYTES: usize = 1 << 30;
 /// Bytes of log that are read at once.
 const CHUNK_BYTES: usize = 256 << 10;
 /// At most this many pieces of a slot's image wait for the target to take them.
 const PIECES_AHEAD_MAX: usize = 2;
-/// The slots are closed when the target answered a mark within this time, with at most this many bytes written since: the rest is sent in a
-/// moment.
+/// The slots are closed when the target answered a mark within this time, with at most this many bytes
+/// written since: the rest is sent in a moment.
 const NEAR_MS: u64 = 10;
 const NEAR_BYTES: u64 = 256 << 10;
-/// After this many rounds the slots are closed anyway if less than `FAR_BYTES` are left; else the move is given up.
+/// After this many rounds the slots are closed anyway if less than `FAR_BYTES` are left; else the move is
+/// given up.
 const ROUNDS_MAX: u32 = 300;
 const FAR_BYTES: u64 = 8 << 20;
-/// Clients wait at most this long for the target's last answer. Then the slots are served again, and the source tries once more. Each attempt
-/// waits this much longer than the one before, so that slots can also move to a slow target.
+/// Clients wait at most this long for the target's last answer. Then the slots are served again, and the
+/// source tries once more. Each attempt waits this much longer than the one before, so that slots can also
+/// move to a slow target.
 const CLOSED_MS: u64 = 50;
-/// Clients wait at most this long until the last records are sent. Then the slots are served again, and the move is given up.
+/// Clients wait at most this long until the last records are sent. Then the slots are served again, and the
+/// move is given up.
 const SENDING_MS_MAX: u64 = 500;
-/// The slots are closed only when the metadata group has just decided something within this time. Each attempt waits this much longer than the one
-/// before.
+/// The slots are closed only when the metadata group has just decided something within this time. Each
+/// attempt waits this much longer than the one before.
 const DECISION_MS: u64 = 200;
 /// At most this many attempts to close the slots, with this pause between them.
 const CLOSINGS_MAX: u64 = 10;
@@ -58,8 +63,8 @@ pub struct MoveOrder {
 }
 
 impl MoveOrder {
-    /// Slots of this node's shard are to move to the master `to`. From here on the move is listed. `answer` gets the result: the slots have
-    /// moved, or why they have not.
+    /// Slots of this node's shard are to move to the master `to`. From here on the move is listed. `answer`
+    /// gets the result: the slots have moved, or why they have not.
     pub fn new(
         context: &MoveContext,
         name: MoveName,
@@ -142,7 +147,8 @@ struct OutgoingMove<'a> {
 }
 
 impl MoveSource {
-    /// Carries out orders until the driver has stopped. A change of `cancellations` ends the orders that were given before it.
+    /// Carries out orders until the driver has stopped. A change of `cancellations` ends the orders that were
+    /// given before it.
     pub async fn run(
         context: Arc<MoveContext>,
         mut orders: mpsc::UnboundedReceiver<(MoveOrder, u64)>,
@@ -259,8 +265,8 @@ impl MoveSource {
         context.leaving_slots.lock().extend(slots);
         let result = outgoing.run(name, cancellations).await;
         if let Err(SourceError::Cancelled) = result {
-            // Tells the target, so that it shows the move as cancelled, too. If this fails, the target has already noticed that the move
-            // has ended.
+            // Tells the target, so that it shows the move as cancelled, too. If this fails, the target has
+            // already noticed that the move has ended.
             outgoing.send(&Message::Cancelled).await.ok();
         }
         context.leaving_slots.lock().retain(|slot| !slots.contains(slot));
@@ -279,7 +285,8 @@ impl OutgoingMove<'_> {
         result
     }
 
-    /// Notes in the slots that they are moving. If they have only just arrived here, waits a little for that move to end.
+    /// Notes in the slots that they are moving. If they have only just arrived here, waits a little for that
+    /// move to end.
     async fn begin(&self) -> Result<(OutgoingSlots, Lsn), SourceError> {
         let began_ms = platform::now_ms();
         loop {
@@ -293,7 +300,8 @@ impl OutgoingMove<'_> {
         }
     }
 
-    /// Copies the slots and changes their owner. When this returns, the owner is decided, and this node's commands are routed by it.
+    /// Copies the slots and changes their owner. When this returns, the owner is decided, and this node's
+    /// commands are routed by it.
     async fn copy_and_hand_over(
         &mut self,
         name: MoveName,
@@ -301,7 +309,8 @@ impl OutgoingMove<'_> {
         noted_lsn: Lsn,
         cancellations: watch::Receiver<u64>,
     ) -> Result<(), SourceError> {
-        // The next master must know that the slots were moving, after a power cut too. Otherwise their keys would stay here for ever.
+        // The next master must know that the slots were moving, after a power cut too. Otherwise their keys
+        // would stay here for ever.
         if !self.context.wait_until_committed(noted_lsn, self.mastership).await {
             return Err(SourceError::NotMaster);
         }
@@ -317,7 +326,8 @@ impl OutgoingMove<'_> {
             let (asked, store) = (departure.clone(), self.context.member.store.clone());
             let tokens = by_number(platform::spawn_blocking(move || asked.tokens(&store)).await?);
             self.send_mark(|number| Message::Near { number, tokens }).await?;
-            // Once the change of owner is proposed, clients wait until it is decided, however long that takes.
+            // Once the change of owner is proposed, clients wait until it is decided, however long that
+            // takes.
             let group_decides = self.context.group_decides(DECISION_MS * closing).await;
             at = self.catch_up(at, &cancellations).await?;
             let handed_over = if group_decides {
@@ -353,7 +363,8 @@ impl OutgoingMove<'_> {
         Ok(())
     }
 
-    /// Sends an image of each slot, each as of its own moment. The records since before the first image then bring all slots to one state.
+    /// Sends an image of each slot, each as of its own moment. The records since before the first image then
+    /// bring all slots to one state.
     async fn send_images(&mut self, cancellations: &watch::Receiver<u64>) -> Result<(), SourceError> {
         let mut builder = ImageBuilder::new(Compression::Lz4);
         let (store, slots) = (self.context.member.store.clone(), self.slots.to_vec());
@@ -405,8 +416,9 @@ impl OutgoingMove<'_> {
         if log.positions().written_lsn().since(at) <= FAR_BYTES { Ok(at) } else { Err(SourceError::TooFast) }
     }
 
-    /// Called when the slots are closed. Sends the last records, and has the registry give the slots to the target's shard as soon as the
-    /// target has everything. After an error the slots have not moved, and this attempt cannot move them any more.
+    /// Called when the slots are closed. Sends the last records, and has the registry give the slots to the
+    /// target's shard as soon as the target has everything. After an error the slots have not moved, and this
+    /// attempt cannot move them any more.
     async fn hand_over(
         &mut self,
         at: &mut Lsn,
@@ -423,7 +435,8 @@ impl OutgoingMove<'_> {
             }
             self.send(&Message::Last { number: closing, tokens: by_number(tokens) }).await
         };
-        // When this is given up, a part of a message may have been sent. So the connection cannot be used any more.
+        // When this is given up, a part of a message may have been sent. So the connection cannot be used any
+        // more.
         platform::within_ms(SENDING_MS_MAX, rest).await.ok_or(SourceError::Stuck)??;
         let limit_ms = match sabotage::is_on(Switch::SilentTargetAwaited) {
             true => self.context.node_timeout_ms,
@@ -469,7 +482,8 @@ impl OutgoingMove<'_> {
         }
     }
 
-    /// Sends the slots' records in the log from `at` up to `end`. Returns where it stopped: at `end` or a little further.
+    /// Sends the slots' records in the log from `at` up to `end`. Returns where it stopped: at `end` or a
+    /// little further.
     async fn send_records(&mut self, mut at: Lsn, end: Lsn) -> Result<Lsn, SourceError> {
         let mut is_mine = vec![false; usize::from(SLOT_COUNT)];
         self.slots.iter().for_each(|slot| is_mine[slot.index()] = true);
@@ -543,8 +557,8 @@ async fn end(
     have_moved: bool,
 ) -> Result<(), SourceError> {
     let (store, group_state) = (context.member.store.clone(), context.group_state.clone());
-    // Asked while the slot is locked. The target's shard has got these keys, also if the slot has moved on to a third one since. They stay only if
-    // an operator has taken the slot away from there by hand.
+    // Asked while the slot is locked. The target's shard has got these keys, also if the slot has moved on to
+    // a third one since. They stay only if an operator has taken the slot away from there by hand.
     let has_gone = move |slot| {
         let owner = group_state.borrow().registry.slots.owner(slot);
         have_moved && owner.is_some_and(|owner| owner != own)

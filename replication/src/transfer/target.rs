@@ -1,5 +1,6 @@
-//! The target's side of a move: receives slots from another shard's master and writes them to this shard's log. They are hidden from
-//! clients until the registry gives them to this shard. If it does not, the received data are dropped.
+//! The target's side of a move: receives slots from another shard's master and writes them to this shard's
+//! log. They are hidden from clients until the registry gives them to this shard. If it does not, the
+//! received data are dropped.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,13 +22,15 @@ use crate::status::moves::{MoveName, MoveStage, SlotMove};
 use crate::stream::sender::Mastership;
 use crate::wire::slot_transfer::Message;
 
-/// At most this many bytes of this shard's log may be uncommitted while slots arrive, so that clients' writes do not wait behind more.
+/// At most this many bytes of this shard's log may be uncommitted while slots arrive, so that clients' writes
+/// do not wait behind more.
 const UNCOMMITTED_BYTES_MAX: u64 = 1 << 20;
-/// Clients that ask this node for the slots wait at most this long until everything that has arrived is committed. Then they are sent to the
-/// source.
+/// Clients that ask this node for the slots wait at most this long until everything that has arrived is
+/// committed. Then they are sent to the source.
 const UNCOMMITTED_MS_MAX: u64 = 50;
-/// The same from then on, until this node learns who owns the slots. The source has closed them, so clients gain nothing there. It may also know
-/// of the decision earlier than this node, and would send them back at once, until they give up.
+/// The same from then on, until this node learns who owns the slots. The source has closed them, so clients
+/// gain nothing there. It may also know of the decision earlier than this node, and would send them back at
+/// once, until they give up.
 const UNDECIDED_MS_MAX: u64 = 500;
 /// The source may be silent for this many node timeouts, since it may wait for the metadata group for one.
 const TIMEOUTS_OF_SILENCE: u64 = 2;
@@ -81,7 +84,8 @@ struct IncomingMove<'a> {
     slots: &'a [SlotRange],
     /// `None` while another thread works with it.
     arrival: Option<IncomingSlots>,
-    /// Set when this node has told the source that it has everything: its shard, with the register at that moment.
+    /// Set when this node has told the source that it has everything: its shard, with the register at that
+    /// moment.
     agreed: Option<(ShardId, Expected)>,
     /// Until when clients wait here; `None` while they are sent to the source.
     held_until_ms: Option<u64>,
@@ -164,7 +168,8 @@ async fn receive_slots(
     if ids.is_empty() {
         return Err(invalid("it offers no slot").into());
     }
-    // Before the move is listed as one that has begun: from then on only `cancellations` tells that a client has cancelled it.
+    // Before the move is listed as one that has begun: from then on only `cancellations` tells that a client
+    // has cancelled it.
     let cancellations = context.cancellations.subscribe();
     let mut begun = SlotMove::new(name, false, slots.clone(), source, context.me.identity().node);
     begun.stage = MoveStage::Copying;
@@ -200,7 +205,8 @@ async fn receive_slots(
     result
 }
 
-/// This node's mastership of the shard. Waits a little, because the source may have learned of it before this node.
+/// This node's mastership of the shard. Waits a little, because the source may have learned of it before this
+/// node.
 async fn wait_for_mastership(context: &MoveContext, shard: ShardId) -> Option<Mastership> {
     let began_ms = platform::now_ms();
     loop {
@@ -213,8 +219,9 @@ async fn wait_for_mastership(context: &MoveContext, shard: ShardId) -> Option<Ma
     }
 }
 
-/// Hides the slots. If they are just moving the other way, waits a little for that move to end. It may also be a move from the same source, whose
-/// connection has broken: then the slots may belong to this shard in the end.
+/// Hides the slots. If they are just moving the other way, waits a little for that move to end. It may also
+/// be a move from the same source, whose connection has broken: then the slots may belong to this shard in
+/// the end.
 async fn begin(
     context: &MoveContext,
     from: ShardId,

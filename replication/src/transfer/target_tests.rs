@@ -42,7 +42,8 @@ async fn slots_that_this_shard_has_by_now_are_not_taken_from_a_late_offer() {
     assert!(matches!(begun, Err(TransferError::NotTheirs(_))), "their keys would be deleted");
 }
 
-/// The source may learn the decision earlier. If both masters sent clients to each other, the clients would give up.
+/// The source may learn the decision earlier. If both masters sent clients to each other, the clients would
+/// give up.
 #[tokio::test(flavor = "current_thread")]
 async fn clients_wait_here_for_the_decision_once_the_source_knows_that_everything_has_arrived() {
     let registry = Arc::new(two_masters());

@@ -1,4 +1,5 @@
-//! FORMAT: the body of a frame is one MessagePack value. Structs are arrays of their fields, variants are written by name.
+//! FORMAT: the body of a frame is one MessagePack value. Structs are arrays of their fields, variants are
+//! written by name.
 
 use std::io::ErrorKind;
 
@@ -48,7 +49,8 @@ pub fn decode<M: DeserializeOwned>(bytes: &[u8]) -> Result<M, BodyError> {
 pub fn decode_borrowed<'a, M: Deserialize<'a>>(bytes: &'a [u8]) -> Result<M, BodyError> {
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
     let message = M::deserialize(&mut deserializer).map_err(|error| BodyError(error.to_string()))?;
-    // The deserializer does not say how many bytes are left. If none are, the next read fails with `UnexpectedEof`.
+    // The deserializer does not say how many bytes are left. If none are, the next read fails with
+    // `UnexpectedEof`.
     match IgnoredAny::deserialize(&mut deserializer) {
         Err(Error::InvalidMarkerRead(error)) if error.kind() == ErrorKind::UnexpectedEof => Ok(message),
         _ => Err(BodyError("more bytes follow it".to_owned())),

@@ -1,8 +1,10 @@
-//! FORMAT: how a node outside the metadata group gets the registry from a member of the group. It says what it has ([`Having`]), and gets what
-//! is new ([`News`]), as a request and an answer of [`super::metadata`]. A fed node's log of the metadata group holds the same deltas.
+//! FORMAT: how a node outside the metadata group gets the registry from a member of the group. It says what
+//! it has ([`Having`]), and gets what is new ([`News`]), as a request and an answer of [`super::metadata`]. A
+//! fed node's log of the metadata group holds the same deltas.
 //!
-//! Registries are compared by their digest: XXH3 (64 bits) of the bytes that a snapshot has of them. Under the same rules
-//! ([`Registry::rules`]) all versions write the same bytes. Where they do not, a node gets the whole registry at each change.
+//! Registries are compared by their digest: XXH3 (64 bits) of the bytes that a snapshot has of them. Under
+//! the same rules ([`Registry::rules`]) all versions write the same bytes. Where they do not, a node gets the
+//! whole registry at each change.
 
 use std::collections::BTreeSet;
 
@@ -58,7 +60,8 @@ pub struct News {
     pub digest: u64,
     /// The newest entry of the group's log that is in the registry.
     pub entry: Option<LogId<u64>>,
-    /// The leader of the group; `None` if the answering node has not heard from one lately. Then `voting` says nothing either.
+    /// The leader of the group; `None` if the answering node has not heard from one lately. Then `voting`
+    /// says nothing either.
     #[serde(with = "super::pack")]
     pub leader: Option<NodeId>,
     /// The nodes whose votes count.

@@ -12,8 +12,9 @@
 //!   tag     authenticates length, version, kind and body (seal.rs)
 //! ```
 //!
-//! A length beyond the connection's limit is refused before memory is allocated for it. Memory grows with the bytes that arrive, not
-//! with the announced length. Every error ends the connection, because nothing shows where the next frame begins.
+//! A length beyond the connection's limit is refused before memory is allocated for it. Memory grows with the
+//! bytes that arrive, not with the announced length. Every error ends the connection, because nothing shows
+//! where the next frame begins.
 
 use std::io;
 
@@ -54,8 +55,8 @@ pub enum FrameKind {
     SlotTransfer,
     /// Messages that clients publish for clients of other nodes.
     Messages,
-    /// Commands that one node's server asks another's to run, and their replies: each frame has requests in the Redis protocol, or the
-    /// replies to all requests of one frame.
+    /// Commands that one node's server asks another's to run, and their replies: each frame has requests in
+    /// the Redis protocol, or the replies to all requests of one frame.
     Commands,
 }
 
@@ -194,7 +195,8 @@ impl FrameCodec {
         self.kind
     }
 
-    /// Checks what is known before the body has arrived. Returns the length of the whole frame, or `None` while too few bytes are there.
+    /// Checks what is known before the body has arrived. Returns the length of the whole frame, or `None`
+    /// while too few bytes are there.
     fn check_head(&self, bytes: &[u8]) -> Result<Option<usize>, FrameError> {
         let Some(length) = number_at(bytes, LENGTH) else { return Ok(None) };
         let length = length as usize;
@@ -256,7 +258,8 @@ impl Decoder for FrameCodec {
 }
 
 impl FrameCodec {
-    /// Appends a frame to `out`. `write` appends the body itself, so that a long one is not copied. After an error `out` is as before.
+    /// Appends a frame to `out`. `write` appends the body itself, so that a long one is not copied. After an
+    /// error `out` is as before.
     ///
     /// # Errors
     /// Those of `write`, and when the body is too long.

@@ -11,8 +11,8 @@ use crate::wire::seal::Seal;
 /// Bytes reserved for reading while the length of the next frame is unknown.
 const READ_RESERVE_BYTES: usize = 8 << 10;
 
-/// A buffer that a long frame has made larger than this is not kept: a single command of 500 MB would cost that much memory on each
-/// connection that it ever went through.
+/// A buffer that a long frame has made larger than this is not kept: a single command of 500 MB would cost
+/// that much memory on each connection that it ever went through.
 const KEPT_BYTES_MAX: usize = 4 << 20;
 
 /// The receiving half of a connection.
@@ -40,18 +40,21 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.codec.kind()
     }
 
-    /// Takes the stream out. Returns it with a function that makes a reader again from it or from its replacement.
+    /// Takes the stream out. Returns it with a function that makes a reader again from it or from its
+    /// replacement.
     pub fn into_parts(self) -> (R, impl FnOnce(R) -> Self) {
         let Self { stream, codec, unread, received_bytes } = self;
         (stream, move |stream| Self { stream, codec, unread, received_bytes })
     }
 
-    /// Number of bytes received so far. When it grows the peer is alive, even if its next frame takes long to arrive completely.
+    /// Number of bytes received so far. When it grows the peer is alive, even if its next frame takes long to
+    /// arrive completely.
     pub fn received_bytes(&self) -> u64 {
         self.received_bytes
     }
 
-    /// The next body, or `None` when the connection ended after a whole frame. Nothing is lost when the call is dropped before it is done.
+    /// The next body, or `None` when the connection ended after a whole frame. Nothing is lost when the call
+    /// is dropped before it is done.
     ///
     /// # Errors
     /// When the connection fails or a frame is invalid. The connection cannot be read any further then.
@@ -94,7 +97,8 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         Self { codec: FrameCodec::with_seal(kind, seal), ..self }
     }
 
-    /// Takes the stream out. Returns it with a function that makes a writer again from it or from its replacement.
+    /// Takes the stream out. Returns it with a function that makes a writer again from it or from its
+    /// replacement.
     pub fn into_parts(self) -> (W, impl FnOnce(W) -> Self) {
         let Self { stream, codec, framed } = self;
         (stream, move |stream| Self { stream, codec, framed })
@@ -105,8 +109,8 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         &self.stream
     }
 
-    /// Sends one body; returns when the kernel has all of it. After a call that failed or was dropped the connection cannot be used any
-    /// more: half a frame may have been sent.
+    /// Sends one body; returns when the kernel has all of it. After a call that failed or was dropped the
+    /// connection cannot be used any more: half a frame may have been sent.
     ///
     /// # Errors
     /// When the body is too long (nothing was sent then) or the connection fails.
@@ -118,7 +122,8 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         .await
     }
 
-    /// Runs `work` and sends `sign` every `period_ms` until it is done, so that the peer does not take this busy node for a dead one.
+    /// Runs `work` and sends `sign` every `period_ms` until it is done, so that the peer does not take this
+    /// busy node for a dead one.
     ///
     /// # Errors
     /// When the connection fails; the work is dropped then.

@@ -1,5 +1,6 @@
-//! FORMAT: gossip: messages of the cluster core ([`holdfast_cluster::Message`]) as MessagePack in frames of kind Gossip:
-//! `[version, header, body]`. Variants are written by name and fields by position: new ones go to the end and need a new version.
+//! FORMAT: gossip: messages of the cluster core ([`holdfast_cluster::Message`]) as MessagePack in frames of
+//! kind Gossip: `[version, header, body]`. Variants are written by name and fields by position: new ones go
+//! to the end and need a new version.
 
 use holdfast_cluster::change::{NodeAddress, NodeRecord};
 use holdfast_cluster::message::{Body, Header, JoinRequest, LogReport, Message, NodeReport, Whereabouts};

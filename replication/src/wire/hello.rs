@@ -1,5 +1,6 @@
-//! FORMAT: the hello, the first frames of every connection of the bus. Each side says who it is, the dialer says what the connection
-//! is for, and both prove that they know `cluster-secret`. MessagePack arrays in frames of kind Hello.
+//! FORMAT: the hello, the first frames of every connection of the bus. Each side says who it is, the dialer
+//! says what the connection is for, and both prove that they know `cluster-secret`. MessagePack arrays in
+//! frames of kind Hello.
 //!
 //! ```text
 //! dialer → listener   Hello      its versions, the connection's kind, its id and start, the id it expects, a public key
@@ -9,19 +10,21 @@
 //!                                whether it takes the dialer for the node that the dialer says to be
 //! ```
 //!
-//! A copy of a node's directory has the node's id and secret, but another start. Neither side goes on with a start that is not the node's
-//! (`start_book.rs`).
+//! A copy of a node's directory has the node's id and secret, but another start. Neither side goes on with a
+//! start that is not the node's (`start_book.rs`).
 //!
-//! The dialer proves itself first. A dialer that does not know the secret gets a fresh key and learns nothing else. Each side's proof
-//! covers the other's fresh key, so a recorded proof is worthless. It also covers the prover's role, so a proof cannot be sent back to
-//! the node that made it. An empty secret is a secret like any other: both sides must have it.
+//! The dialer proves itself first. A dialer that does not know the secret gets a fresh key and learns nothing
+//! else. Each side's proof covers the other's fresh key, so a recorded proof is worthless. It also covers the
+//! prover's role, so a proof cannot be sent back to the node that made it. An empty secret is a secret like
+//! any other: both sides must have it.
 //!
-//! While a secret is replaced a node knows several. The listener takes the first of its own that the dialer has proved, and answers with that.
+//! While a secret is replaced a node knows several. The listener takes the first of its own that the dialer
+//! has proved, and answers with that.
 //!
 //! After the hello all frames are sealed with keys that only the two sides know (`seal.rs`).
 //!
-//! The listener chooses the highest version that both speak. The proofs cover the versions of both sides, so an attacker between two
-//! nodes cannot make them use an older one.
+//! The listener chooses the highest version that both speak. The proofs cover the versions of both sides, so
+//! an attacker between two nodes cannot make them use an older one.
 
 use std::io::ErrorKind;
 
@@ -205,7 +208,8 @@ pub enum HelloError {
     /// Both ends are this node.
     #[error("this node dialed itself")]
     Myself,
-    /// The other end has this node's id and is another process: one of the two runs on a copy of the other's directory.
+    /// The other end has this node's id and is another process: one of the two runs on a copy of the other's
+    /// directory.
     #[error("another process has this node's id: one of the two runs on a copy of the other's directory")]
     Twin,
     /// The other node does not take this process for the node whose id it has.
@@ -281,8 +285,8 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Connection<R, W> {
     }
 }
 
-/// The dialer's side of a hello, on the two halves of a new connection to the IP address `to`. `dialed` is the node that should answer, if that is
-/// known.
+/// The dialer's side of a hello, on the two halves of a new connection to the IP address `to`. `dialed` is
+/// the node that should answer, if that is known.
 ///
 /// # Errors
 /// When the other side does not prove that it knows the secret, is not the node dialed, or takes too long.
@@ -298,11 +302,12 @@ pub async fn dial<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         .unwrap_or(Err(HelloError::TooLate))
 }
 
-/// The listener's side of a hello, on the two halves of a connection just accepted from the IP address `from`.
+/// The listener's side of a hello, on the two halves of a connection just accepted from the IP address
+/// `from`.
 ///
 /// # Errors
-/// When the other side does not prove in time that it knows the secret: it has learned nothing then. Also when it expected another
-/// node, or is this node itself. The caller closes the connection.
+/// When the other side does not prove in time that it knows the secret: it has learned nothing then. Also
+/// when it expected another node, or is this node itself. The caller closes the connection.
 pub async fn accept<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     (reader, writer): (R, W),
     me: &Identity,
@@ -351,7 +356,8 @@ async fn dial_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         bool::from(expected.ct_eq(&*welcome.digest))
     };
     let Some(secret) = secrets.all().find(is_proven) else {
-        // A listener that knows the secret would have refused our proof and closed the connection. This one went on without knowing it.
+        // A listener that knows the secret would have refused our proof and closed the connection. This one
+        // went on without knowing it.
         return Err(HelloError::Secret { claimed: found, has_none: false });
     };
     if found == me.node && start != hello.start {
@@ -502,7 +508,8 @@ async fn receive<R: AsyncRead + Unpin, M: DeserializeOwned>(
     decode(&body)
 }
 
-/// A listener that closes a connection with unread bytes resets it. Here that means the same as a normal close.
+/// A listener that closes a connection with unread bytes resets it. Here that means the same as a normal
+/// close.
 fn map_hang_up(error: FrameError) -> HelloError {
     match error {
         FrameError::Io(io)

@@ -232,7 +232,8 @@ async fn frames_sent_directly_after_the_hello_are_not_lost() {
     assert_eq!((&at_one[..], &at_two[..]), (&b"from two"[..], &b"from one"[..]));
 }
 
-/// Stands between two nodes and passes the hello's four frames on. `change` gets each frame's number and body and may change it.
+/// Stands between two nodes and passes the hello's four frames on. `change` gets each frame's number and body
+/// and may change it.
 async fn relay(
     near: DuplexStream,
     far: DuplexStream,

@@ -8,8 +8,9 @@
 //! member → member    LogBytes to each AskLog, or OtherHistory or Refused, which end the connection
 //! ```
 //!
-//! Variants are written by name and fields by position: new ones go to the end. A node that receives a message it does not know closes
-//! the connection, as it does for a message out of turn. So a question that older nodes do not know needs no version of its own.
+//! Variants are written by name and fields by position: new ones go to the end. A node that receives a
+//! message it does not know closes the connection, as it does for a message out of turn. So a question that
+//! older nodes do not know needs no version of its own.
 
 use std::borrow::Cow;
 
@@ -50,8 +51,8 @@ pub enum Message<'a> {
         epoch: u64,
         /// LSN of the first byte.
         at: u64,
-        /// End of everything that was acknowledged to clients: a log that has it is complete. (Older versions send the end of the
-        /// master's log.)
+        /// End of everything that was acknowledged to clients: a log that has it is complete. (Older versions
+        /// send the end of the master's log.)
         committed_lsn: u64,
         /// The log's bytes, unchanged.
         #[serde(borrow, with = "serde_bytes")]
@@ -124,8 +125,9 @@ pub enum Message<'a> {
         /// Its epoch.
         epoch: u64,
     },
-    /// Sent in place of Follow to any member of the shard, master or not: asks for the records of its log from `from` on. The other fields
-    /// describe the asking node's log, so that it is not sent records of another history.
+    /// Sent in place of Follow to any member of the shard, master or not: asks for the records of its log
+    /// from `from` on. The other fields describe the asking node's log, so that it is not sent records of
+    /// another history.
     AskLog {
         /// The shard (20 bytes).
         #[serde(with = "serde_bytes")]
@@ -141,8 +143,8 @@ pub enum Message<'a> {
         /// LSN of the first record that is wanted.
         from: u64,
     },
-    /// The answer to AskLog: whole records from the wanted one on, which the sender has verified. At least one, as many as a chunk holds,
-    /// and none from beyond the point where the two logs part.
+    /// The answer to AskLog: whole records from the wanted one on, which the sender has verified. At least
+    /// one, as many as a chunk holds, and none from beyond the point where the two logs part.
     LogBytes {
         /// LSN of the first byte.
         at: u64,
@@ -150,15 +152,17 @@ pub enum Message<'a> {
         #[serde(with = "serde_bytes")]
         bytes: Vec<u8>,
     },
-    /// The answer of the shard's master to AskLog, if its log has other records at the wanted LSN, because the asking node was replaced as
-    /// master: no member acknowledged what the asking node has there. (Older versions answer Refused.)
+    /// The answer of the shard's master to AskLog, if its log has other records at the wanted LSN, because
+    /// the asking node was replaced as master: no member acknowledged what the asking node has there. (Older
+    /// versions answer Refused.)
     OtherHistory {
         /// The epoch at which the sender leads. It is newer than all epochs in the question.
         epoch: u64,
         /// Up to here the two logs are the same.
         same: u64,
     },
-    /// The replica is about to stop or to join another shard. The master is to have it dropped from the in-sync set.
+    /// The replica is about to stop or to join another shard. The master is to have it dropped from the
+    /// in-sync set.
     Leaves {
         /// The epoch in which the replica follows.
         epoch: u64,
@@ -201,7 +205,8 @@ impl<'a> Message<'a> {
         body::decode_borrowed(bytes)
     }
 
-    /// The sender's epoch, which the receiver checks against its fence. `None` for messages that are sent before the replica follows.
+    /// The sender's epoch, which the receiver checks against its fence. `None` for messages that are sent
+    /// before the replica follows.
     pub fn epoch(&self) -> Option<u64> {
         match *self {
             Self::Chunk { epoch, .. }

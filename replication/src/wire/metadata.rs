@@ -1,8 +1,10 @@
-//! FORMAT: the metadata group's changes and registry, as its log, its snapshots and its connections hold them, and the requests between
-//! its members. MessagePack; variants are written by name and fields by position: new ones go to the end. What older members cannot
-//! read is written only once the cluster uses rules that have it ([`Registry::rules`]).
+//! FORMAT: the metadata group's changes and registry, as its log, its snapshots and its connections hold
+//! them, and the requests between its members. MessagePack; variants are written by name and fields by
+//! position: new ones go to the end. What older members cannot read is written only once the cluster uses
+//! rules that have it ([`Registry::rules`]).
 //!
-//! Every request carries the id of the cluster whose group it is meant for. A member of another group does not process it.
+//! Every request carries the id of the cluster whose group it is meant for. A member of another group does
+//! not process it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;
@@ -28,7 +30,8 @@ use super::pack::{Pack, pack_as};
 pub const SNAPSHOT_CHUNK_BYTES: u64 = 4 << 20;
 
 openraft::declare_raft_types!(
-    /// The metadata group's types for openraft. openraft 0.9, because 0.10 is still an alpha on the package registry (2026-11).
+    /// The metadata group's types for openraft. openraft 0.9, because 0.10 is still an alpha on the package
+    /// registry (2026-11).
     pub TypeConfig:
         D = LoggedChange,
         R = LoggedOutcome,
@@ -39,7 +42,8 @@ openraft::declare_raft_types!(
         AsyncRuntime = crate::platform::RaftRuntime,
 );
 
-/// openraft's id of a node: the first bytes of the node id. They are random, so no two nodes of a cluster share them.
+/// openraft's id of a node: the first bytes of the node id. They are random, so no two nodes of a cluster
+/// share them.
 pub fn raft_id(node: NodeId) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = node.0;
     u64::from_le_bytes([a, b, c, d, e, f, g, h])
@@ -276,7 +280,8 @@ enum ChangeDef {
     },
 }
 
-/// Refuses changes and registries of newer rules than this build knows. It would apply them differently from the other members.
+/// Refuses changes and registries of newer rules than this build knows. It would apply them differently from
+/// the other members.
 fn known_rules<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
     let rules = u32::deserialize(from)?;
     if rules <= NEWEST_RULES {
@@ -464,7 +469,8 @@ pub enum Question {
     Snapshot(InstallSnapshotRequest<TypeConfig>),
     /// A change that the asked member is to propose if it leads.
     Propose(LoggedChange),
-    /// Whether the asker may stand for election, because the asked member has not heard from a leader lately either.
+    /// Whether the asker may stand for election, because the asked member has not heard from a leader lately
+    /// either.
     MayStand,
     /// The newest rules that the asked member knows ([`Registry::rules`]).
     NewestRules,
@@ -476,7 +482,8 @@ pub enum Question {
         /// Version of the newest registry that it has.
         version: u64,
     },
-    /// What has changed since the asker's registry. The answer comes when something has changed, or after a while.
+    /// What has changed since the asker's registry. The answer comes when something has changed, or after a
+    /// while.
     News(Having),
 }
 
@@ -520,8 +527,8 @@ pub enum Answer {
     WasForgotten(bool),
     /// To [`Question::News`].
     News(Box<News>),
-    /// To [`Question::News`]: every node of this cluster is a member of the metadata group and gets the registry from its leader. A node that is
-    /// behind is told all the same.
+    /// To [`Question::News`]: every node of this cluster is a member of the metadata group and gets the
+    /// registry from its leader. A node that is behind is told all the same.
     NotFed,
 }
 

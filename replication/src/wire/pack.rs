@@ -1,5 +1,6 @@
-//! Serializes types of the cluster core, which does not know serde: mark a field with `#[serde(with = "crate::wire::pack")]`. Ids are
-//! 20 bytes, numbers are numbers, collections are arrays of their elements, maps are arrays of pairs.
+//! Serializes types of the cluster core, which does not know serde: mark a field with
+//! `#[serde(with = "crate::wire::pack")]`. Ids are 20 bytes, numbers are numbers, collections are arrays of
+//! their elements, maps are arrays of pairs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Remembers which refused hellos were logged, so that a peer that tries again every second does not fill the log. The memory is
-//! bounded, since a refused peer may claim any node id.
+//! Remembers which refused hellos were logged, so that a peer that tries again every second does not fill the
+//! log. The memory is bounded, since a refused peer may claim any node id.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,7 +11,8 @@ const ADDRESSES_MAX: usize = 1024;
 /// At most this many claimed node ids are remembered for each address.
 const NAMES_MAX: usize = 16;
 
-/// Refused peers that were logged. A peer is an address with the node id that it claimed; `None` if it sent no id.
+/// Refused peers that were logged. A peer is an address with the node id that it claimed; `None` if it sent
+/// no id.
 #[derive(Debug, Default)]
 pub struct Refusals {
     logged: BTreeMap<IpAddr, BTreeSet<Option<NodeId>>>,
@@ -36,7 +37,8 @@ impl Refusals {
         }
     }
 
-    /// The nodes that showed another `cluster-secret` when they last connected. Anyone may claim to be any node.
+    /// The nodes that showed another `cluster-secret` when they last connected. Anyone may claim to be any
+    /// node.
     pub fn nodes_with_other_secret(&self) -> impl Iterator<Item = NodeId> {
         self.with_other_secret.iter().copied()
     }

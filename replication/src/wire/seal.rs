@@ -6,9 +6,9 @@
 //! frame n = AES-256-GCM(key, nonce = n as 96 bits little-endian, additional data = the frame's head)
 //! ```
 //!
-//! Each connection has two keys, one for each direction, which never leave the two processes. An attacker who relays a hello can
-//! therefore neither read the connection that follows, nor add, change, repeat, reorder or leave out a frame. An attacker who learns
-//! the secret later cannot decrypt what was recorded before.
+//! Each connection has two keys, one for each direction, which never leave the two processes. An attacker who
+//! relays a hello can therefore neither read the connection that follows, nor add, change, repeat, reorder or
+//! leave out a frame. An attacker who learns the secret later cannot decrypt what was recorded before.
 
 use std::fmt;
 
@@ -30,7 +30,8 @@ pub struct Seal {
     frames: u64,
 }
 
-/// A frame, body or public key cannot be used. A received frame: the other side did not send it, or not as its next one.
+/// A frame, body or public key cannot be used. A received frame: the other side did not send it, or not as
+/// its next one.
 #[derive(Clone, Copy, Debug)]
 pub struct SealError;
 
@@ -43,7 +44,8 @@ pub struct Seals {
 }
 
 impl Seals {
-    /// Derives the keys; both sides get the same ones. `own` belongs to one of the two public keys, `theirs` is the other one.
+    /// Derives the keys; both sides get the same ones. `own` belongs to one of the two public keys, `theirs`
+    /// is the other one.
     ///
     /// # Errors
     /// When `theirs` is not a valid public key.

@@ -1,8 +1,10 @@
-//! FORMAT: the secrets with which nodes prove that they belong together, and the file that keeps those that are being replaced.
+//! FORMAT: the secrets with which nodes prove that they belong together, and the file that keeps those that
+//! are being replaced.
 //!
-//! Without `cluster-secret` the secret is made from the password. A password changes on one node after the other, so a node accepts the
-//! secrets of earlier passwords until every member has shown in a hello that it knows the current one. The file tells a node that is
-//! restarted with another password which secrets the other members may still have. `cluster-secret` itself is not kept there.
+//! Without `cluster-secret` the secret is made from the password. A password changes on one node after the
+//! other, so a node accepts the secrets of earlier passwords until every member has shown in a hello that it
+//! knows the current one. The file tells a node that is restarted with another password which secrets the
+//! other members may still have. `cluster-secret` itself is not kept there.
 //!
 //! ```text
 //! metadata/secrets    one secret a line, as a hello uses it, the current one first; without this file there was no password
@@ -34,7 +36,8 @@ const OF_PASSWORD: &[u8] = b"holdfast bus: the secret of a password";
 pub struct Secrets {
     /// `cluster-secret`, or without one the secret of the password; empty if there is neither.
     pub current: Vec<u8>,
-    /// Secrets that are being replaced. This node lets in nodes that know only one of these, and they let this node in.
+    /// Secrets that are being replaced. This node lets in nodes that know only one of these, and they let
+    /// this node in.
     pub previous: Vec<Vec<u8>>,
     /// There is no `cluster-secret`: the secret changes with the password.
     pub follows_password: bool,
@@ -150,8 +153,8 @@ impl SharedSecrets {
         self.0.secrets.send_replace(secrets);
     }
 
-    /// The password has changed: the secret is that of `secrets`, and the earlier ones are accepted until every member has it. Returns whether
-    /// the secret is another one.
+    /// The password has changed: the secret is that of `secrets`, and the earlier ones are accepted until
+    /// every member has it. Returns whether the secret is another one.
     pub fn follow_password(&self, mut secrets: Secrets) -> bool {
         let earlier = self.get();
         if !secrets.follows_password || secrets.current == earlier.current {
@@ -162,7 +165,8 @@ impl SharedSecrets {
         true
     }
 
-    /// Notes what a hello with `peer` has shown, which began when the current secret was `current`: whether `peer` knows it.
+    /// Notes what a hello with `peer` has shown, which began when the current secret was `current`: whether
+    /// `peer` knows it.
     pub fn note_hello(&self, current: &[u8], peer: NodeId, knows_current: bool) {
         let mut informed = self.0.informed.lock();
         if self.0.secrets.borrow().current != current {
@@ -184,7 +188,8 @@ impl SharedSecrets {
         }
     }
 
-    /// Refuses the secrets of earlier passwords from now on if all `members` know the current one. Returns whether there were some.
+    /// Refuses the secrets of earlier passwords from now on if all `members` know the current one. Returns
+    /// whether there were some.
     pub fn forget_earlier(&self, members: impl Iterator<Item = NodeId>) -> bool {
         let informed = self.0.informed.lock();
         let is_over = |secrets: &Secrets| secrets.follows_password && !secrets.previous.is_empty();
@@ -200,7 +205,8 @@ impl SharedSecrets {
         true
     }
 
-    /// Writes the secrets to the metadata group's directory, if they follow the password and the file has others.
+    /// Writes the secrets to the metadata group's directory, if they follow the password and the file has
+    /// others.
     ///
     /// # Errors
     /// When the file cannot be written.

@@ -1,4 +1,5 @@
-//! FORMAT: messages between nodes while slots move from a source master to a target master, as MessagePack arrays in the bus's frames.
+//! FORMAT: messages between nodes while slots move from a source master to a target master, as MessagePack
+//! arrays in the bus's frames.
 //!
 //! ```text
 //! source → target     Offer, Image…, Records… with a Mark now and then; Near, then Last when the slots are closed
@@ -68,7 +69,8 @@ pub enum Message<'a> {
         /// Number of the mark.
         number: u64,
     },
-    /// As Mark, but everything sent so far has to be on the target's disk too. That is all that the slots held a moment ago.
+    /// As Mark, but everything sent so far has to be on the target's disk too. That is all that the slots
+    /// held a moment ago.
     Near {
         /// Number of the mark.
         number: u64,
@@ -116,7 +118,8 @@ pub enum Message<'a> {
     Waiting,
     /// The target has the slots.
     Moved,
-    /// In place of Refused: a client cancelled the move at the sender. (Older versions do not know this message. For them the move failed.)
+    /// In place of Refused: a client cancelled the move at the sender. (Older versions do not know this
+    /// message. For them the move failed.)
     Cancelled,
 }
 

@@ -1,5 +1,6 @@
-//! What this node knows of the starts of the other members. All connections share one book: each side of a hello looks up whether the other
-//! one is the node that it says to be, and not a copy of it ([`holdfast_cluster::starts`]).
+//! What this node knows of the starts of the other members. All connections share one book: each side of a
+//! hello looks up whether the other one is the node that it says to be, and not a copy of it
+//! ([`holdfast_cluster::starts`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +42,8 @@ impl StartBook {
         }
     }
 
-    /// Whether the process at `place` is the node. Every node outside the registry is welcome: it may want to join.
+    /// Whether the process at `place` is the node. Every node outside the registry is welcome: it may want to
+    /// join.
     pub fn judge(&self, node: NodeId, claim: &StartClaim, place: &Target) -> Verdict {
         let (mut inner, now_ms) = (self.0.lock(), platform::now_ms());
         let timeout_ms = if sabotage::is_on(Switch::CopyTakesPlace) { 0 } else { inner.timeout_ms };
@@ -49,7 +51,8 @@ impl StartBook {
         known.map_or(Verdict::Welcome, |known| known.judge(claim, place, now_ms, timeout_ms))
     }
 
-    /// Whether this start still counts as the node. Another one may have taken its place while a connection was open.
+    /// Whether this start still counts as the node. Another one may have taken its place while a connection
+    /// was open.
     pub fn is_present(&self, node: NodeId, start: Incarnation) -> bool {
         self.0.lock().nodes.get(&node).is_none_or(|known| known.is_present(start))
     }

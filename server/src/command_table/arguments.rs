@@ -30,7 +30,8 @@ pub fn integer_or(text: &[u8], message: &'static str) -> Result<i64, CommandErro
 /// Reads an integer that is not below `minimum`.
 ///
 /// # Errors
-/// `message`, which must begin with an error code, when the text is not an integer or the number is too small.
+/// `message`, which must begin with an error code, when the text is not an integer or the number is too
+/// small.
 pub fn at_least(text: &[u8], minimum: u64, message: &'static str) -> Result<u64, CommandError> {
     let number = number::parse_i64(text).and_then(|number| u64::try_from(number).ok());
     number.filter(|&number| number >= minimum).ok_or(CommandError::Text(message.into()))

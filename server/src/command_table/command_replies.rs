@@ -217,7 +217,8 @@ fn search(reply: &mut ReplyWriter<'_>, kind: &str, numbers: &[(&str, i32)], keyw
     }
 }
 
-/// Writes one command's entry in the reply of COMMAND DOCS: its name and its documentation, which are two elements of the map.
+/// Writes one command's entry in the reply of COMMAND DOCS: its name and its documentation, which are two
+/// elements of the map.
 pub fn docs(reply: &mut ReplyWriter<'_>, spec: &CommandSpec) {
     let Documentation { summary, since, group, complexity, flags, deprecated_since, replaced_by, .. } =
         *spec.documentation;

@@ -1,4 +1,5 @@
-//! Redis's error texts. A text that only one command uses stands with that command, as [`CommandError::Text`].
+//! Redis's error texts. A text that only one command uses stands with that command, as
+//! [`CommandError::Text`].
 
 use std::borrow::Cow;
 use std::fmt;
@@ -13,7 +14,8 @@ use crate::resp::{Arguments, ProtocolError};
 /// The result of every command's handler, and of what it calls.
 pub type CommandResult<T = ()> = Result<T, CommandError>;
 
-/// Why a command was refused. Its text begins with the code that clients evaluate (`ERR`, `WRONGTYPE`, `MOVED` …).
+/// Why a command was refused. Its text begins with the code that clients evaluate (`ERR`, `WRONGTYPE`,
+/// `MOVED` …).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommandError {
     /// The key holds a value of another type.
@@ -81,8 +83,8 @@ pub enum CommandError {
     CrossSlot,
     /// The part of a partitioned sorted set cannot answer just now. The node that asked tries again.
     TryAgain,
-    /// A script has got to a slot that is just being handed over to another master. Nothing was changed. The request is run again, so no
-    /// client sees this error.
+    /// A script has got to a slot that is just being handed over to another master. Nothing was changed. The
+    /// request is run again, so no client sees this error.
     SlotClosed,
     /// The cluster cannot serve requests.
     ClusterDown,
@@ -104,7 +106,8 @@ pub enum CommandError {
     Oom,
     /// Fewer good replicas than `min-replicas-to-write`.
     NoReplicas,
-    /// The key holds a partitioned sorted set, whose members are in other slots. The commands that know such sets ask those slots.
+    /// The key holds a partitioned sorted set, whose members are in other slots. The commands that know such
+    /// sets ask those slots.
     Partitioned,
     /// Any other error: the whole text, which begins with the code.
     Text(Cow<'static, str>),
@@ -114,11 +117,13 @@ pub enum CommandError {
 const _: () = assert!(size_of::<CommandError>() <= 32);
 
 impl CommandError {
-    /// Error for `arguments` that begin with an unknown command name. [`Self::Http`] if that name shows that the client speaks HTTP.
+    /// Error for `arguments` that begin with an unknown command name. [`Self::Http`] if that name shows that
+    /// the client speaks HTTP.
     pub fn unknown_command(arguments: Arguments<'_>) -> Self {
         const SHOWN: usize = 128;
-        // Any web page can make a browser on this machine send an HTTP request to this port. The lines of its body would run as
-        // inline commands. So the connection is closed at the first line that only HTTP has.
+        // Any web page can make a browser on this machine send an HTTP request to this port. The lines of its
+        // body would run as inline commands. So the connection is closed at the first line that only HTTP
+        // has.
         let is_http =
             |name: &&[u8]| name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:");
         if arguments.first().is_some_and(is_http) {
@@ -190,8 +195,8 @@ impl CommandError {
         matches!(self, Self::Protocol(_) | Self::Http)
     }
 
-    /// Whether EXEC fails if this error occurs while a transaction is being queued. Errors of commands that run at
-    /// once and are not queued do not count.
+    /// Whether EXEC fails if this error occurs while a transaction is being queued. Errors of commands that
+    /// run at once and are not queued do not count.
     pub fn fails_transaction(&self) -> bool {
         !matches!(self, Self::NestedMulti | Self::WatchInsideMulti | Self::ExecAbort)
     }

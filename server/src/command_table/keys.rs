@@ -9,8 +9,8 @@ use super::store_key;
 use super::table::CommandId;
 use crate::resp::Arguments;
 
-/// The positions of a command's keys among its arguments. Arguments that do not tell where their keys are (the number of
-/// keys is not a number, say) yield no key: the command refuses them before it reads any key.
+/// The positions of a command's keys among its arguments. Arguments that do not tell where their keys are
+/// (the number of keys is not a number, say) yield no key: the command refuses them before it reads any key.
 pub fn key_indexes(id: CommandId, arguments: Arguments<'_>) -> KeyIndexes<'_> {
     key_indexes_with_spec(id.spec_for(arguments), arguments)
 }
@@ -89,7 +89,8 @@ impl Iterator for KeyIndexes<'_> {
             };
             self.specs = rest;
             if let Some((start, inner)) = command_within(spec, self.arguments) {
-                // This specification is the outer command's last, so the inner command's keys are all that remain.
+                // This specification is the outer command's last, so the inner command's keys are all that
+                // remain.
                 let (_, spec) = resolve(inner).ok()?;
                 *self = Self { skipped: self.skipped + start, ..key_indexes_with_spec(spec, inner) };
                 continue;
@@ -120,8 +121,8 @@ struct IndexRange {
 impl IndexRange {
     const NONE: Self = Self { next: 0, end: 0, step: 1 };
 
-    /// The indexes from `first` to `last`. A negative `last` counts from the end. `None` when there is no first
-    /// key, or when the arguments are too few.
+    /// The indexes from `first` to `last`. A negative `last` counts from the end. `None` when there is no
+    /// first key, or when the arguments are too few.
     fn new(first: i32, last: i32, step: i32, count: usize) -> Option<Self> {
         let next = usize::try_from(first).ok().filter(|&first| first > 0)?;
         let end = match usize::try_from(last) {
@@ -238,7 +239,8 @@ fn has_keys(spec: &CommandSpec) -> bool {
     spec.key_specs.iter().any(KeySpec::is_key)
 }
 
-/// The error when [`of_command`] finds no command. GETKEYS checks the name first, then the number of arguments.
+/// The error when [`of_command`] finds no command. GETKEYS checks the name first, then the number of
+/// arguments.
 fn refusal(arguments: Arguments<'_>) -> &'static str {
     let id = arguments.first().and_then(|name| CommandId::lookup(name));
     let known = id.is_some_and(|id| {

@@ -1,5 +1,5 @@
-//! The command table, and what all commands share: error texts, reading arguments, finding keys. The commands themselves are in
-//! `commands/`. The modules are in layer order, lowest first.
+//! The command table, and what all commands share: error texts, reading arguments, finding keys. The commands
+//! themselves are in `commands/`. The modules are in layer order, lowest first.
 
 /// What a row consists of.
 pub mod spec;

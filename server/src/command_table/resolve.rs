@@ -44,7 +44,8 @@ impl LastName {
     }
 }
 
-/// Finds the command that these arguments call, and its row. For a container command it is the subcommand's row.
+/// Finds the command that these arguments call, and its row. For a container command it is the subcommand's
+/// row.
 ///
 /// # Errors
 /// Redis's error texts: there is no such command or subcommand, or the number of arguments is wrong.

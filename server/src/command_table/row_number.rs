@@ -1,4 +1,5 @@
-//! Numbers the rows of the command table. Each subcommand has a number of its own, as INFO commandstats and CLIENT LIST need it.
+//! Numbers the rows of the command table. Each subcommand has a number of its own, as INFO commandstats and
+//! CLIENT LIST need it.
 
 use super::spec::CommandSpec;
 use super::table::{COMMANDS, CommandId};

@@ -22,9 +22,10 @@ macro_rules! named {
 
 named! {
     /// What a command is allowed and expected to do (COMMAND INFO, "Flags"). Besides Redis's flags there are
-    /// `MayReplicate` (it reaches other nodes although it is no write), `AllowSubscribed` (a RESP2 client may send it while
-    /// it is subscribed), `NotQueued` (it runs at once even after MULTI), `Audited` (the node's log says who has sent it),
-    /// and `OneKey` (it has one key, the argument after its name; `build.rs` finds that out).
+    /// `MayReplicate` (it reaches other nodes although it is no write), `AllowSubscribed` (a RESP2 client may
+    /// send it while it is subscribed), `NotQueued` (it runs at once even after MULTI), `Audited` (the node's
+    /// log says who has sent it), and `OneKey` (it has one key, the argument after its name; `build.rs` finds
+    /// that out).
     Flag {
         Write "write", Readonly "readonly", DenyOom "denyoom", Admin "admin", Pubsub "pubsub", NoScript "noscript",
         Blocking "blocking", Loading "loading", Stale "stale", SkipMonitor "skip_monitor", SkipSlowlog "skip_slowlog",
@@ -76,11 +77,13 @@ pub enum Begin {
 pub enum Find {
     /// A range of arguments.
     Range {
-        /// The last key, counted from the beginning of the search; from the end of the arguments, when negative.
+        /// The last key, counted from the beginning of the search; from the end of the arguments, when
+        /// negative.
         last: i32,
         /// Arguments from one key to the next.
         step: i32,
-        /// Only with `last` -1: 2 for the first half of the remaining arguments, 3 for the first third, 0 and 1 for all of them.
+        /// Only with `last` -1: 2 for the first half of the remaining arguments, 3 for the first third, 0 and
+        /// 1 for all of them.
         limit: i32,
     },
     /// As many keys as an argument says.
@@ -112,7 +115,8 @@ pub struct KeySpec {
 }
 
 impl KeySpec {
-    /// Whether these arguments are keys. CLUSTER KEYSLOT and similar commands take words that are only hashed like keys.
+    /// Whether these arguments are keys. CLUSTER KEYSLOT and similar commands take words that are only hashed
+    /// like keys.
     pub fn is_key(&self) -> bool {
         !self.flags.contains(&KeyFlag::NotKey)
     }
@@ -173,7 +177,8 @@ pub struct Documentation {
 pub struct ArgumentSpec {
     /// Its name in the documentation.
     pub name: &'static str,
-    /// `string`, `integer`, `key` …; `block` for several in a row, `oneof` for a choice, `pure-token` for a mere word.
+    /// `string`, `integer`, `key` …; `block` for several in a row, `oneof` for a choice, `pure-token` for a
+    /// mere word.
     pub kind: &'static str,
     /// For a key: the number of the [`KeySpec`] that finds it.
     pub key_spec_index: Option<i64>,

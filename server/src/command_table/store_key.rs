@@ -1,11 +1,11 @@
-//! Finds the key that SORT and GEORADIUS store into. It follows the word STORE (or STOREDIST), which may stand anywhere among the
-//! options. The last such word counts.
+//! Finds the key that SORT and GEORADIUS store into. It follows the word STORE (or STOREDIST), which may
+//! stand anywhere among the options. The last such word counts.
 
 use super::arguments::is;
 use crate::resp::Arguments;
 
-/// For a command with such a key: the index of its first option, and the names of the other options that take arguments, with the number of
-/// these. `None` for a command whose keys the table finds.
+/// For a command with such a key: the index of its first option, and the names of the other options that take
+/// arguments, with the number of these. `None` for a command whose keys the table finds.
 fn options(name: &str) -> Option<(usize, &'static [(&'static str, usize)])> {
     match name {
         "sort" => Some((2, &[("BY", 1), ("GET", 1), ("LIMIT", 2)])),
@@ -20,8 +20,8 @@ pub fn has_store_option(name: &str) -> bool {
     options(name).is_some()
 }
 
-/// Index of that key among the arguments, if there is one. Options are skipped as the commands themselves skip them, so that the slot of
-/// the key that the command will write is locked.
+/// Index of that key among the arguments, if there is one. Options are skipped as the commands themselves
+/// skip them, so that the slot of the key that the command will write is locked.
 pub fn find(name: &str, arguments: Arguments<'_>) -> Option<usize> {
     let (mut index, options) = options(name)?;
     let mut found = None;

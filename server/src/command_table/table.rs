@@ -1,4 +1,5 @@
-//! The rows of the command table, and how one is found by its command's name. `build.rs` makes the rows from the files in `rows/`.
+//! The rows of the command table, and how one is found by its command's name. `build.rs` makes the rows from
+//! the files in `rows/`.
 
 use super::spec::{
     ArgumentSpec, Begin, Category, CommandSpec, Documentation, Find, Flag, KeyFlag, KeySpec, categories,
@@ -41,7 +42,8 @@ impl CommandId {
 
 const BUCKETS: usize = 4096;
 
-/// Finds a row by name. No two names share a place: at compile time seeds are tried until every name has its own.
+/// Finds a row by name. No two names share a place: at compile time seeds are tried until every name has its
+/// own.
 struct Lookup {
     seed: u32,
     /// Index of a row + 1, or 0 for an empty place.

@@ -1,4 +1,5 @@
-//! ACL. There is one user, `default`, whose password is `requirepass`. What Redis has for more users is not here.
+//! ACL. There is one user, `default`, whose password is `requirepass`. What Redis has for more users is not
+//! here.
 
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext};

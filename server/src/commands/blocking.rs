@@ -1,5 +1,5 @@
-//! What the blocking commands share: BLPOP BRPOP BLMOVE BRPOPLPUSH BLMPOP BZPOPMIN BZPOPMAX BZMPOP XREAD XREADGROUP. What each of them
-//! takes is implemented with its data type.
+//! What the blocking commands share: BLPOP BRPOP BLMOVE BRPOPLPUSH BLMPOP BZPOPMIN BZPOPMAX BZMPOP XREAD
+//! XREADGROUP. What each of them takes is implemented with its data type.
 
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
@@ -9,8 +9,8 @@ use crate::command_table::errors::CommandError;
 use crate::commands::context::CommandResult;
 use crate::resp::{Arguments, ReplyWriter};
 
-/// Takes elements from the command's keys, or only from the given key, and replies with them. Returns `false`, and writes no reply,
-/// when there is nothing for the client.
+/// Takes elements from the command's keys, or only from the given key, and replies with them. Returns
+/// `false`, and writes no reply, when there is nothing for the client.
 pub type Take =
     fn(&mut LockedSlots<'_>, &mut ReplyWriter<'_>, Arguments<'_>, Option<&[u8]>) -> CommandResult<bool>;
 
@@ -24,13 +24,15 @@ pub struct BlockingCommand {
     pub take: Take,
     /// The type of value that the command waits for.
     pub awaited: AwaitedValue,
-    /// Reads from the arguments how long the command waits, in ms; 0 is without limit. `None`: it does not wait.
+    /// Reads from the arguments how long the command waits, in ms; 0 is without limit. `None`: it does not
+    /// wait.
     pub timeout_ms: fn(Arguments<'_>) -> CommandResult<Option<u64>>,
     /// Whether the reply is a single element and not an array.
     pub replies_with_element: bool,
     /// Index of the argument with the key into which the command puts the element.
     pub destination: Option<usize>,
-    /// Replaces arguments that depend on the moment at which the wait begins, such as `$` for a stream's last ID.
+    /// Replaces arguments that depend on the moment at which the wait begins, such as `$` for a stream's last
+    /// ID.
     pub fix_arguments: Option<FixArguments>,
 }
 

@@ -43,8 +43,8 @@ pub fn bgrewriteaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next
     Ok(Next::Reply)
 }
 
-/// SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]: the log is always made durable. NOSAVE skips the checkpoint. NOW and
-/// FORCE skip the handover to a replica.
+/// SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]: the log is always made durable. NOSAVE skips the checkpoint.
+/// NOW and FORCE skip the handover to a replica.
 pub fn shutdown(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     const OPTIONS: [&str; 5] = ["NOSAVE", "SAVE", "NOW", "FORCE", "ABORT"];
     let words = &context.call.arguments[1..];

@@ -141,7 +141,8 @@ impl CallingClient {
     }
 }
 
-/// Formats one client as a line of CLIENT LIST. The fields are in Redis's order; the newer `watch` comes last.
+/// Formats one client as a line of CLIENT LIST. The fields are in Redis's order; the newer `watch` comes
+/// last.
 fn describe(client: &ClientInfo, now_ms: u64, caller: &CallingClient) -> String {
     let (mut command, mut request_bytes) = (client.last_command(), client.query_buffer_bytes.load(Relaxed));
     if client.id == caller.id {
@@ -222,7 +223,8 @@ fn client_id(word: &[u8]) -> CommandResult<i64> {
     integer(word).map_err(|_| CommandError::Text("ERR Invalid client ID".into()))
 }
 
-/// Returns a function that tells whether a client has this type. Masters and replicas connect through the bus, so no client is one.
+/// Returns a function that tells whether a client has this type. Masters and replicas connect through the
+/// bus, so no client is one.
 fn client_type(word: &[u8]) -> CommandResult<fn(&ClientInfo) -> bool> {
     match word.to_ascii_lowercase().as_slice() {
         b"normal" => Ok(|client| !client.is_subscriber()),

@@ -145,8 +145,8 @@ pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     Ok(Next::Reply)
 }
 
-/// Checks the name of a client or a library. CLIENT LIST prints these names in lines of text, so they must not
-/// contain spaces or control characters.
+/// Checks the name of a client or a library. CLIENT LIST prints these names in lines of text, so they must
+/// not contain spaces or control characters.
 pub fn check_name(name: &[u8]) -> CommandResult {
     if name.iter().all(|byte| (b'!'..=b'~').contains(byte)) {
         return Ok(());
@@ -154,7 +154,8 @@ pub fn check_name(name: &[u8]) -> CommandResult {
     Err(CommandError::Text("ERR Client names cannot contain spaces, newlines or special characters.".into()))
 }
 
-/// RESET: ends transactions, subscriptions, MONITOR and tracking, and restores the connection's initial state.
+/// RESET: ends transactions, subscriptions, MONITOR and tracking, and restores the connection's initial
+/// state.
 pub fn reset(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let (node, session) = (context.node, &mut *context.session);
     session.check_own_messages()?;

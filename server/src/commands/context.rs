@@ -1,5 +1,6 @@
-//! The contexts that commands work with. Data commands get arguments, slots, the time and random numbers, and nothing else, so they can be
-//! tested without a server ([`DataContext`]). Commands about the node or the client also get these two ([`NodeContext`]).
+//! The contexts that commands work with. Data commands get arguments, slots, the time and random numbers, and
+//! nothing else, so they can be tested without a server ([`DataContext`]). Commands about the node or the
+//! client also get these two ([`NodeContext`]).
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,8 +18,8 @@ use crate::partitioned_set::is_directory;
 use crate::resp::{Arguments, Protocol, ReplyWriter};
 use crate::session::Session;
 
-/// A data command's handler. When it returns an error, it has changed nothing. The caller removes what it wrote to the reply
-/// before it writes the error.
+/// A data command's handler. When it returns an error, it has changed nothing. The caller removes what it
+/// wrote to the reply before it writes the error.
 pub type DataHandler = fn(&mut DataContext<'_, '_>) -> CommandResult;
 
 /// The handler of a command about the node or the client.
@@ -38,13 +39,14 @@ pub struct DataContext<'c, 's> {
     pub databases: Databases,
 }
 
-/// Reads values of a certain type. Only `context.data` is borrowed, so the reply can be written while the value is in use.
+/// Reads values of a certain type. Only `context.data` is borrowed, so the reply can be written while the
+/// value is in use.
 pub trait TypedValues {
     /// The string at `key`, if any.
     ///
     /// # Errors
-    /// WRONGTYPE when the key holds another type; the same for the other types below. [`CommandError::Partitioned`] when the members
-    /// of a sorted set are not in this slot.
+    /// WRONGTYPE when the key holds another type; the same for the other types below.
+    /// [`CommandError::Partitioned`] when the members of a sorted set are not in this slot.
     fn string(&self, key: &[u8]) -> CommandResult<Option<StringRef<'_>>>;
     /// The hash at `key`, if any, without the fields that have expired.
     fn hash(&self, key: &[u8]) -> CommandResult<Option<LiveHash<'_>>>;
@@ -124,11 +126,11 @@ fn typed<'v, T>(
 pub enum Next {
     /// The reply has been written.
     Reply,
-    /// The reply comes later. The client's further commands wait for it; other clients do not. The future returns the
-    /// encoded reply. It runs to its end even if the client disconnects.
+    /// The reply comes later. The client's further commands wait for it; other clients do not. The future
+    /// returns the encoded reply. It runs to its end even if the client disconnects.
     ReplyLater(Pin<Box<dyn Future<Output = Vec<u8>>>>),
-    /// As `ReplyLater`, for a future that changes data. It also returns the LSN for which its reply must wait. That of MIGRATE, or
-    /// of a command that pops, is dropped if the client disconnects.
+    /// As `ReplyLater`, for a future that changes data. It also returns the LSN for which its reply must
+    /// wait. That of MIGRATE, or of a command that pops, is dropped if the client disconnects.
     AnswerLater(Pin<Box<dyn Future<Output = Answer>>>),
     /// As `ReplyLater`, for a future that only waits. It is dropped if the client disconnects.
     ReplyAfterWait(Pin<Box<dyn Future<Output = Vec<u8>>>>),
@@ -161,8 +163,8 @@ pub fn encoded(protocol: Protocol, write: impl FnOnce(&mut ReplyWriter<'_>)) -> 
 /// Everything that a command about the node or the client works with.
 pub struct NodeContext<'n, 'c, 's> {
     /// The context of a data command. Outside a transaction `data` holds no slots, so that a
-    /// [`NodeSlotBySlot`](crate::dispatch::Handler::NodeSlotBySlot) handler can visit single slots. In a transaction it
-    /// holds all slots for such a handler.
+    /// [`NodeSlotBySlot`](crate::dispatch::Handler::NodeSlotBySlot) handler can visit single slots. In a
+    /// transaction it holds all slots for such a handler.
     pub call: &'n mut DataContext<'c, 's>,
     /// This node.
     pub node: &'n Arc<Node>,

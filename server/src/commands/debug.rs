@@ -111,7 +111,8 @@ pub fn debug(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     Ok(Next::Reply)
 }
 
-/// Writes a reply of the given type, with the same values as Redis. Authors of clients test their parsers with it.
+/// Writes a reply of the given type, with the same values as Redis. Authors of clients test their parsers
+/// with it.
 fn protocol(reply: &mut ReplyWriter<'_>, kind: &[u8]) -> CommandResult {
     match kind.to_ascii_lowercase().as_slice() {
         b"string" => reply.bulk(b"Hello World"),

@@ -1,5 +1,5 @@
-//! Keys that a command names several times. To name one takes a client a few bytes, and to read it again can take milliseconds. So a key
-//! is read once where that does not change the result.
+//! Keys that a command names several times. To name one takes a client a few bytes, and to read it again can
+//! take milliseconds. So a key is read once where that does not change the result.
 
 use foldhash::{HashSet, HashSetExt};
 
@@ -15,7 +15,8 @@ pub fn distinct<'a>(keys: &[&'a [u8]]) -> Vec<&'a [u8]> {
     keys.iter().copied().filter(|key| seen.insert(*key)).collect()
 }
 
-/// The first key, and then the others, each once. The first one can be among the others, too: a set minus itself is empty.
+/// The first key, and then the others, each once. The first one can be among the others, too: a set minus
+/// itself is empty.
 pub fn first_and_distinct<'a>(keys: &[&'a [u8]]) -> Vec<&'a [u8]> {
     let (first, others) = keys.split_at(keys.len().min(1));
     [first, &distinct(others)].concat()

@@ -2,14 +2,15 @@
 
 use std::ops::Range;
 
-/// Converts `index`, which counts from the tail when it is negative, to an index from the head of a list of `length`
-/// elements. `None` when it is outside the list.
+/// Converts `index`, which counts from the tail when it is negative, to an index from the head of a list of
+/// `length` elements. `None` when it is outside the list.
 pub fn index_from_head(index: i64, length: usize) -> Option<usize> {
     let index = if index < 0 { index.checked_add_unsigned(length as u64)? } else { index };
     usize::try_from(index).ok().filter(|&index| index < length)
 }
 
-/// The range of indexes from `start` to `stop`, both included as in Redis, in a sequence of `length` elements.
+/// The range of indexes from `start` to `stop`, both included as in Redis, in a sequence of `length`
+/// elements.
 pub fn range_from_head(start: i64, stop: i64, length: usize) -> Range<usize> {
     let from_head = |index: i64| {
         if index < 0 { index.saturating_add_unsigned(length as u64) } else { index }

@@ -15,7 +15,8 @@ use crate::pubsub::SubscriptionKind;
 
 type Section = fn(&Node, &mut String);
 
-/// Every section in the order of INFO's output: its name, whether plain INFO includes it, and the function that writes it.
+/// Every section in the order of INFO's output: its name, whether plain INFO includes it, and the function
+/// that writes it.
 const SECTIONS: &[(&str, bool, Section)] = &[
     ("Server", true, server),
     ("Clients", true, clients),
@@ -197,7 +198,8 @@ fn persistence(node: &Node, text: &mut String) {
         "scrub_damage_unmended": scrub.unrepaired,
         "scrub_last_damage": scrub.last_damage,
     );
-    // Left out when the operating system does not say it: then the disk has other troubles, which the log's health shows.
+    // Left out when the operating system does not say it: then the disk has other troubles, which the log's
+    // health shows.
     if let Ok((free_bytes, needed_bytes)) = node.store.disk_space() {
         fields!(text, "disk_free_bytes": free_bytes, "checkpoint_needs_bytes": needed_bytes);
     }
@@ -320,8 +322,8 @@ fn keyspace(node: &Node, text: &mut String) {
         let (keys, volatile) = slots.counts_of(DatabaseId(number as u8));
         if keys > 0 {
             text.push_str(&format!("db{number}:keys={keys},expires={volatile},avg_ttl=0"));
-            // Valkey and Redis have different names for the number of hashes with fields that expire. Both names come
-            // after the fields that older clients know.
+            // Valkey and Redis have different names for the number of hashes with fields that expire. Both
+            // names come after the fields that older clients know.
             match slots.with_volatile_fields(DatabaseId(number as u8)) {
                 0 => {}
                 hashes => text.push_str(&format!(",keys_with_volatile_items={hashes},subexpiry={hashes}")),

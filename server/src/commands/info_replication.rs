@@ -1,5 +1,5 @@
-//! The fields of INFO replication: Redis's, and holdfast's own. These say what an acknowledgement waits for, which replicas
-//! are in the in-sync set, and why the others are not.
+//! The fields of INFO replication: Redis's, and holdfast's own. These say what an acknowledgement waits for,
+//! which replicas are in the in-sync set, and why the others are not.
 
 use std::fmt::Arguments;
 

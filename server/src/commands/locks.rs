@@ -1,5 +1,6 @@
-//! Locks with fencing tokens: HF.LOCK HF.EXTEND HF.UNLOCK, and the check that HF.FENCED makes. A lock is a hash with the fields `owner` and
-//! `token` that expires. So every client can read it, and it is logged and replicated, and survives a failover, like any other key.
+//! Locks with fencing tokens: HF.LOCK HF.EXTEND HF.UNLOCK, and the check that HF.FENCED makes. A lock is a
+//! hash with the fields `owner` and `token` that expires. So every client can read it, and it is logged and
+//! replicated, and survives a failover, like any other key.
 
 use holdfast_storage::mutation::{DeleteReason, Mutation, SmallList};
 use holdfast_storage::number::parse_i64;
@@ -41,8 +42,9 @@ fn end_ms(data: &LockedSlots<'_>, words: [&[u8]; 2], command: &'static str) -> C
     end_ms.ok_or(CommandError::InvalidExpire { command })
 }
 
-/// HF.LOCK name owner PX milliseconds: replies with the lock's token, or with null while another owner holds the lock. An owner that holds
-/// it already gets the same token again, and the lock's time begins anew. So a client that has lost the reply can send the command again.
+/// HF.LOCK name owner PX milliseconds: replies with the lock's token, or with null while another owner holds
+/// the lock. An owner that holds it already gets the same token again, and the lock's time begins anew. So a
+/// client that has lost the reply can send the command again.
 pub fn lock(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (name, owner) = (arguments[1], arguments[2]);
@@ -64,8 +66,8 @@ pub fn lock(context: &mut DataContext<'_, '_>) -> CommandResult {
             token
         }
     };
-    // A reply with a token waits until its own log record is durable. So something must change even if nothing new was asked for: the
-    // record of this owner's first request may not be durable yet.
+    // A reply with a token waits until its own log record is durable. So something must change even if
+    // nothing new was asked for: the record of this owner's first request may not be durable yet.
     let at_ms = if data.expiry_ms(name) == Some(at_ms) { at_ms + 1 } else { at_ms };
     data.mutate(&Mutation::ExpireAt { key: name.into(), at_ms });
     reply.integer(token);

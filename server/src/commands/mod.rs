@@ -1,5 +1,5 @@
-//! The commands, grouped by what they work on. Each command is a function that takes a context and writes a reply.
-//! The modules are in layer order, lowest first.
+//! The commands, grouped by what they work on. Each command is a function that takes a context and writes a
+//! reply. The modules are in layer order, lowest first.
 
 /// The contexts that commands work with.
 pub mod context;

@@ -1,5 +1,5 @@
-//! SUBSCRIBE UNSUBSCRIBE PSUBSCRIBE PUNSUBSCRIBE PUBLISH PUBSUB, the same commands for shard channels (SSUBSCRIBE …), and MONITOR. In a
-//! cluster a message reaches the subscribers on all nodes.
+//! SUBSCRIBE UNSUBSCRIBE PSUBSCRIBE PUNSUBSCRIBE PUBLISH PUBSUB, the same commands for shard channels
+//! (SSUBSCRIBE …), and MONITOR. In a cluster a message reaches the subscribers on all nodes.
 
 use std::sync::atomic::Ordering;
 
@@ -105,8 +105,8 @@ fn unsubscribe_from(
     Ok(Next::Reply)
 }
 
-/// PUBLISH channel message. The message is sent when everything that this client has seen and changed before is safe. So subscribers do not
-/// learn about a write that a failover undoes.
+/// PUBLISH channel message. The message is sent when everything that this client has seen and changed before
+/// is safe. So subscribers do not learn about a write that a failover undoes.
 pub fn publish(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     publish_to(context, false)
 }

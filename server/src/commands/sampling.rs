@@ -7,8 +7,8 @@ use crate::command_table::arguments::within;
 use crate::command_table::errors::CommandError;
 use crate::commands::context::CommandResult;
 
-/// Most members in a reply with repetitions. A client may ask for more members than exist, and the reply is built in
-/// memory while the slot is locked. Redis has no such limit and would run out of memory.
+/// Most members in a reply with repetitions. A client may ask for more members than exist, and the reply is
+/// built in memory while the slot is locked. Redis has no such limit and would run out of memory.
 const REPEATED_MEMBERS_MAX: u64 = 1 << 24;
 
 /// How many members a client wants.
@@ -16,7 +16,8 @@ const REPEATED_MEMBERS_MAX: u64 = 1 << 24;
 pub struct SampleSize {
     /// Number of members.
     pub count: usize,
-    /// Whether the reply has exactly `count` members, with repetitions. Otherwise all are different, and there may be fewer.
+    /// Whether the reply has exactly `count` members, with repetitions. Otherwise all are different, and
+    /// there may be fewer.
     pub may_repeat: bool,
 }
 

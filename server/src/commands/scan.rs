@@ -57,7 +57,8 @@ impl<'a> ScanOptions<'a> {
     }
 }
 
-/// Writes a scan's reply: the next cursor, and a page of elements. `elements` adds the elements to the page and returns the cursor.
+/// Writes a scan's reply: the next cursor, and a page of elements. `elements` adds the elements to the page
+/// and returns the cursor.
 pub fn reply_page(reply: &mut ReplyWriter<'_>, elements: impl FnOnce(&mut Page<'_>) -> u64) {
     let mut bytes = Vec::new();
     let mut page = Page { reply: ReplyWriter::new(&mut bytes, reply.protocol()), length: 0 };

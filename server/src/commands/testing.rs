@@ -1,5 +1,5 @@
-//! Tools for tests: run commands on real slots and a real log without a server, and run the same commands on a real
-//! redis-server to compare the replies.
+//! Tools for tests: run commands on real slots and a real log without a server, and run the same commands on
+//! a real redis-server to compare the replies.
 
 mod compare;
 mod command_generator;
@@ -110,7 +110,8 @@ impl CommandTester {
         self.call(&words(command))
     }
 
-    /// Runs one command per line and checks its reply. The expected reply follows `=>`, in the form of [`Reply::to_short_text`].
+    /// Runs one command per line and checks its reply. The expected reply follows `=>`, in the form of
+    /// [`Reply::to_short_text`].
     pub fn run_dialogue(&mut self, dialogue: &str) {
         for line in dialogue.lines().map(str::trim).filter(|line| !line.is_empty()) {
             let (command, expected) = line.split_once("=>").expect("a command and its reply");
@@ -220,7 +221,8 @@ fn run_one(id: CommandId, context: &mut DataContext<'_, '_>) -> Result<(), Comma
     result
 }
 
-/// Calls the handler of a command that needs no server. A blocking command does not wait, as in a transaction.
+/// Calls the handler of a command that needs no server. A blocking command does not wait, as in a
+/// transaction.
 fn call_handler(id: CommandId, context: &mut DataContext<'_, '_>) -> CommandResult {
     match handler(id) {
         Handler::Data(run)
@@ -241,7 +243,8 @@ fn call_handler(id: CommandId, context: &mut DataContext<'_, '_>) -> CommandResu
     }
 }
 
-/// Deletes the expired keys of a command, as the server does before each command. Returns whether anything has changed so far.
+/// Deletes the expired keys of a command, as the server does before each command. Returns whether anything
+/// has changed so far.
 fn delete_expired<'a>(data: &mut LockedSlots<'_>, keys: impl Iterator<Item = &'a [u8]>) -> bool {
     for key in keys {
         if data.keyspace(key).is_expired(key, data.now_ms()) {

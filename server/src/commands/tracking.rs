@@ -80,7 +80,8 @@ pub fn tracking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult {
         (_, _, true) => TrackingMode::OptOut,
         _ => TrackingMode::Read,
     };
-    // New prefixes are added to those of earlier calls. In broadcast mode a client without any prefix is notified about all keys.
+    // New prefixes are added to those of earlier calls. In broadcast mode a client without any prefix is
+    // notified about all keys.
     let mut prefixes: Vec<Box<[u8]>> = known.into_iter().chain(prefixes).collect();
     prefixes.sort_unstable();
     node.tracking.start(Tracker { client: client.clone(), mode, no_loop, redirect, prefixes });
@@ -90,14 +91,15 @@ pub fn tracking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Refuses prefixes that overlap, so that a client is told only once about a change. `known` are those of earlier calls.
+/// Refuses prefixes that overlap, so that a client is told only once about a change. `known` are those of
+/// earlier calls.
 fn check_overlaps(known: &[Box<[u8]>], new: &[Box<[u8]>]) -> CommandResult {
     // Each prefix with its number among the new ones.
     let known = known.iter().map(|prefix| (&**prefix, None));
     let new = new.iter().zip(0..).map(|(prefix, number)| (&**prefix, Some(number)));
     let mut all: Vec<(&[u8], Option<usize>)> = known.chain(new).collect();
-    // In ascending order, the texts that begin with a prefix follow it directly. A client may send very many prefixes, so not every
-    // pair is compared.
+    // In ascending order, the texts that begin with a prefix follow it directly. A client may send very many
+    // prefixes, so not every pair is compared.
     all.sort_unstable();
     let Some(pair) = all.windows(2).find(|pair| pair[1].0.starts_with(pair[0].0)) else { return Ok(()) };
     let (first, second) = if pair[0].1 <= pair[1].1 { (pair[0], pair[1]) } else { (pair[1], pair[0]) };

@@ -13,8 +13,8 @@ use crate::node::{Acknowledged, Node};
 use crate::platform;
 use crate::resp::{Protocol, ReplyWriter};
 
-/// WAIT numreplicas timeout: waits until this many replicas have written and applied everything that is in the log now, so that their clients see it.
-/// Replies with the number of these replicas.
+/// WAIT numreplicas timeout: waits until this many replicas have written and applied everything that is in
+/// the log now, so that their clients see it. Replies with the number of these replicas.
 pub fn wait(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let arguments = context.call.arguments;
     // As in Redis, a negative number of replicas is reached at once.
@@ -47,7 +47,8 @@ pub fn wait(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     })))
 }
 
-/// WAITAOF numlocal numreplicas timeout: waits until this node, and this many replicas, have on disk everything that is in the log now.
+/// WAITAOF numlocal numreplicas timeout: waits until this node, and this many replicas, have on disk
+/// everything that is in the log now.
 pub fn waitaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let arguments = context.call.arguments;
     let local = match integer(arguments[1]) {
@@ -89,8 +90,9 @@ pub fn waitaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     })))
 }
 
-/// Returns `reply` once the log is on this node's disk up to `lsn`, or an error reply if the log has failed. If the log is truncated
-/// meanwhile, it may never reach `lsn`. Then this returns at once, and the connection compares `truncations` before it sends the reply.
+/// Returns `reply` once the log is on this node's disk up to `lsn`, or an error reply if the log has failed.
+/// If the log is truncated meanwhile, it may never reach `lsn`. Then this returns at once, and the connection
+/// compares `truncations` before it sends the reply.
 pub async fn when_durable(
     node: Arc<Node>,
     (lsn, truncations): (Lsn, u64),
@@ -117,12 +119,12 @@ pub async fn when_durable(
 const ROLE_CHANGED: &str =
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 
-/// Waits until enough nodes have the log as far as `look` asks, or until the time is up. `look` returns what is reached, and
-/// whether that is enough. Returns what was reached last.
+/// Waits until enough nodes have the log as far as `look` asks, or until the time is up. `look` returns what
+/// is reached, and whether that is enough. Returns what was reached last.
 ///
 /// # Errors
-/// CLIENT UNBLOCK has ended the wait with an error. Or this node's log may never get that far: the node has ceased to be the master whose
-/// log is meant, or the log has failed.
+/// CLIENT UNBLOCK has ended the wait with an error. Or this node's log may never get that far: the node has
+/// ceased to be the master whose log is meant, or the log has failed.
 async fn wait_until_enough<R>(
     node: &Node,
     client: &ClientInfo,
@@ -170,7 +172,8 @@ fn deadline_us(timeout_ms: u64) -> Option<u64> {
     (timeout_ms > 0).then(|| platform::monotonic_us().saturating_add(timeout_ms.saturating_mul(1000)))
 }
 
-/// The pauses of a waiting client between two checks. They become longer and longer, so that thousands of waiting clients cost very little.
+/// The pauses of a waiting client between two checks. They become longer and longer, so that thousands of
+/// waiting clients cost very little.
 struct Pauses {
     next_ms: u64,
 }
@@ -218,7 +221,8 @@ mod tests {
     use crate::platform::within_ms;
     use crate::test_node::{TestNode, block_on, free_port};
 
-    /// Sends a request that waits for a replica, then this one from another client. Returns how the wait has ended.
+    /// Sends a request that waits for a replica, then this one from another client. Returns how the wait has
+    /// ended.
     fn ended_by(waiting: &str, other: &str) -> String {
         let node = TestNode::standalone();
         let mut client = node.client();

@@ -1,5 +1,5 @@
-//! The table of all directives that holdfast or Redis 7 knows: what each may hold, its default, whether it can change
-//! while the server runs, and whether holdfast needs it.
+//! The table of all directives that holdfast or Redis 7 knows: what each may hold, its default, whether it
+//! can change while the server runs, and whether holdfast needs it.
 
 use holdfast_ids::DATABASE_COUNT_MAX;
 
@@ -13,10 +13,11 @@ use super::value_kind::ValueKind;
 pub enum Status {
     /// It controls holdfast.
     Used,
-    /// Redis has it, but holdfast does not need it, for this reason. It is accepted, logged once and has no effect.
+    /// Redis has it, but holdfast does not need it, for this reason. It is accepted, logged once and has no
+    /// effect.
     NotNeeded(&'static str),
-    /// Redis has it, but holdfast cannot do what it asks for, for this reason. Only its default is accepted: with any
-    /// other value the operator would rely on something that does not happen.
+    /// Redis has it, but holdfast cannot do what it asks for, for this reason. Only its default is accepted:
+    /// with any other value the operator would rely on something that does not happen.
     Unsupported(&'static str),
 }
 
@@ -314,7 +315,8 @@ pub static DIRECTIVES: &[Directive] = &[
     text("cluster-secret", "").secret().fixed(),
     text("cluster-secret-previous", "").secret().fixed(),
     text("cluster-zone", "").fixed(),
-    // Voters ping each other four times a second, and a new leader of the metadata group needs up to half a second.
+    // Voters ping each other four times a second, and a new leader of the metadata group needs up to half a
+    // second.
     integer("cluster-node-timeout", 1000, i32::MAX as i64, "4000"),
     integer("cluster-lease-time", 100, 60_000, "900"),
     flag("cluster-require-full-coverage", "yes").fixed(),

@@ -1,5 +1,5 @@
-//! Reads the lines of files, of the command line and of standard input, each with its place: `holdfast server [file|-]
-//! [--option value …]`. What the lines mean is in [`super::directives`].
+//! Reads the lines of files, of the command line and of standard input, each with its place:
+//! `holdfast server [file|-] [--option value …]`. What the lines mean is in [`super::directives`].
 
 use std::ffi::OsString;
 use std::fmt;
@@ -213,7 +213,8 @@ impl Invocation {
     }
 }
 
-/// Whether an option is complete, so that the next word with `--` begins another one. As in Redis, only `--save` needs no value.
+/// Whether an option is complete, so that the next word with `--` begins another one. As in Redis, only
+/// `--save` needs no value.
 fn may_end(option: &Line) -> bool {
     option.words.len() > 1 || option.words[0].eq_ignore_ascii_case("save")
 }
@@ -231,8 +232,9 @@ fn not_utf8(word: OsString) -> ConfigError {
     ConfigError { origin: Origin::CommandLine, text, problem: Problem::NotUtf8 }
 }
 
-/// All lines of a source, without empty lines and comments. The lines of an included file take the place of its `include` line.
-/// An error takes the place of a file that cannot be read, and of a line that cannot be split into words.
+/// All lines of a source, without empty lines and comments. The lines of an included file take the place of
+/// its `include` line. An error takes the place of a file that cannot be read, and of a line that cannot be
+/// split into words.
 pub fn lines(source: &Source) -> Found {
     let mut found = Vec::new();
     match source {

@@ -34,7 +34,8 @@ impl KeyEvents {
         Self::bit(letter).is_some_and(|bit| self.0 & bit != 0)
     }
 
-    /// Whether any message is sent. That needs `K` or `E`, which name the channels; the other letters name the events.
+    /// Whether any message is sent. That needs `K` or `E`, which name the channels; the other letters name
+    /// the events.
     pub fn are_sent(self) -> bool {
         // Every request calls this, so it has to be cheap.
         self.0 & CHANNELS != 0

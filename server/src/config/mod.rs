@@ -1,6 +1,6 @@
-//! FORMAT: redis.conf and the command line. A directive's text is checked against the table once. The server reads the
-//! typed [`Config`]; CONFIG GET and REWRITE read the texts.
-//! The modules are in layer order, lowest first.
+//! FORMAT: redis.conf and the command line. A directive's text is checked against the table once. The server
+//! reads the typed [`Config`]; CONFIG GET and REWRITE read the texts. The modules are in layer order, lowest
+//! first.
 
 /// `notify-keyspace-events`.
 pub mod key_events;

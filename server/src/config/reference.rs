@@ -1,5 +1,6 @@
-//! Writes docs/configuration.md from the table of directives, so that the document always agrees with the code. After a
-//! change write it again with `HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast server --lib config::reference`.
+//! Writes docs/configuration.md from the table of directives, so that the document always agrees with the
+//! code. After a change write it again with
+//! `HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast server --lib config::reference`.
 
 use std::fmt::Write as _;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Puts changed values back into the file. Comments, order and unchanged lines are kept, as Redis's CONFIG REWRITE does.
+//! Puts changed values back into the file. Comments, order and unchanged lines are kept, as Redis's CONFIG
+//! REWRITE does.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +65,8 @@ fn values_in(text: &[u8]) -> BTreeMap<usize, String> {
         if values.add_line(&words).is_ok() {
             given.insert(index, values.text(index).to_owned());
         } else {
-            // The line is refused now, but was accepted when the server started. The directive is written again.
+            // The line is refused now, but was accepted when the server started. The directive is written
+            // again.
             given.insert(index, String::from("\0"));
         }
     }

@@ -320,9 +320,11 @@ settings! {
     proto_max_bulk_len: usize = "proto-max-bulk-len",
     /// Most bytes that a client may send without completing a command.
     client_query_buffer_limit: usize = "client-query-buffer-limit",
-    /// Most bytes of replies that a client may leave unread, by class: hard limit, soft limit, seconds over the soft one; 0 for any.
+    /// Most bytes of replies that a client may leave unread, by class: hard limit, soft limit, seconds over
+    /// the soft one; 0 for any.
     client_output_buffer_limit: OutputLimits = "client-output-buffer-limit",
-    /// Most memory for the requests and replies of all clients: the largest clients are disconnected; 0 for no limit.
+    /// Most memory for the requests and replies of all clients: the largest clients are disconnected; 0 for
+    /// no limit.
     maxmemory_clients: MemoryShare = "maxmemory-clients",
     /// This machine's address that connections to other nodes come from; empty: the system chooses it.
     bind_source_addr: Option<IpAddr> = "bind-source-addr",
@@ -412,7 +414,8 @@ settings! {
     cluster_announce_hostname: String = "cluster-announce-hostname",
     /// How clients are told an address: IP address, host name, or the one they know.
     cluster_preferred_endpoint_type: EndpointType = "cluster-preferred-endpoint-type",
-    /// Hosts, each with a client port if it is not this node's own, that are asked where the members are when they have other addresses.
+    /// Hosts, each with a client port if it is not this node's own, that are asked where the members are when
+    /// they have other addresses.
     cluster_seeds: Vec<String> = "cluster-seeds",
     /// The secret with which nodes authenticate each other.
     cluster_secret: String = "cluster-secret",
@@ -430,7 +433,8 @@ settings! {
     cluster_allow_reads_when_down: bool = "cluster-allow-reads-when-down",
     /// Node timeouts after which a replica without its master is too old to be promoted; 0 for never.
     cluster_replica_validity_factor: u64 = "cluster-replica-validity-factor",
-    /// Whether this node is promoted only by `CLUSTER FAILOVER`, or when it alone has writes that were acknowledged.
+    /// Whether this node is promoted only by `CLUSTER FAILOVER`, or when it alone has writes that were
+    /// acknowledged.
     cluster_replica_no_failover: bool = "cluster-replica-no-failover",
     /// 0: as `cluster-replica-no-failover yes`.
     replica_priority: u64 = "replica-priority",
@@ -512,8 +516,8 @@ impl MaxmemoryPolicy {
 }
 
 impl Config {
-    /// Tells the data types from which size on a collection leaves its compact form, and whether uses of keys are counted. These
-    /// settings are global in the process.
+    /// Tells the data types from which size on a collection leaves its compact form, and whether uses of keys
+    /// are counted. These settings are global in the process.
     pub fn apply_layout(&self) {
         let all = [
             (&limits::HASH_MAX_LISTPACK_ENTRIES, self.hash_max_listpack_entries),

@@ -105,8 +105,8 @@ impl SharedConfig {
         self.current.load()
     }
 
-    /// The configuration for code that reads it with every command: `load` gives the newest one, and only checks
-    /// whether there is a newer one.
+    /// The configuration for code that reads it with every command: `load` gives the newest one, and only
+    /// checks whether there is a newer one.
     pub fn cached(&self) -> Cache<Arc<ArcSwap<Config>>, Arc<Config>> {
         Cache::new(self.current.clone())
     }
@@ -150,9 +150,10 @@ impl SharedConfig {
             .collect()
     }
 
-    /// CONFIG SET: sets all pairs or none. A directive that cannot change at run time may be set to the value that it has,
-    /// so that a client can set a whole configuration without knowing which directives these are. Returns the names of the
-    /// directives that have changed. The caller must apply those that are not read from [`Self::snapshot`] at every use.
+    /// CONFIG SET: sets all pairs or none. A directive that cannot change at run time may be set to the value
+    /// that it has, so that a client can set a whole configuration without knowing which directives these
+    /// are. Returns the names of the directives that have changed. The caller must apply those that are not
+    /// read from [`Self::snapshot`] at every use.
     ///
     /// # Errors
     /// The first pair that cannot be set. Nothing has changed then.
@@ -184,10 +185,12 @@ impl SharedConfig {
         Ok(changed)
     }
 
-    /// CONFIG REWRITE: puts the present values into the file. If the machine stops meanwhile, either the old or the new file is there.
+    /// CONFIG REWRITE: puts the present values into the file. If the machine stops meanwhile, either the old
+    /// or the new file is there.
     ///
     /// # Errors
-    /// When there is no file, or when it cannot be written: then the error names the lines that a person has to change.
+    /// When there is no file, or when it cannot be written: then the error names the lines that a person has
+    /// to change.
     pub fn rewrite(&self) -> io::Result<()> {
         let Some(path) = self.file() else {
             return Err(io::Error::new(

@@ -1,4 +1,5 @@
-//! The kinds of values that directives hold. Checks a value and puts it into the one form that CONFIG GET shows.
+//! The kinds of values that directives hold. Checks a value and puts it into the one form that CONFIG GET
+//! shows.
 
 use std::net::IpAddr;
 
@@ -138,7 +139,8 @@ impl ValueKind {
                 let words: Vec<&str> = value.split(' ').collect();
                 words.chunks(4).map(|limit| limit.join(" ")).collect()
             }
-            // Each word is quoted by itself. Otherwise one that contains a quote or the end of a line would be read as something else.
+            // Each word is quoted by itself. Otherwise one that contains a quote or the end of a line would
+            // be read as something else.
             Self::Words | Self::Hosts | Self::Percentiles | Self::SavePoints if !value.is_empty() => {
                 vec![value.split(' ').map(quoted_if_needed).collect::<Vec<_>>().join(" ")]
             }

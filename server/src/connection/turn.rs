@@ -39,7 +39,8 @@ impl Connection {
                 break StopReason::EndOfTurn;
             }
             if limits.authenticated != self.session.authenticated {
-                // The limits for parsing are those of the moment when a request is run, so the rest of the batch is parsed again.
+                // The limits for parsing are those of the moment when a request is run, so the rest of the
+                // batch is parsed again.
                 limits = scratch.request_limits(&self.session);
                 output_max = self::output_max(&self.session, scratch.config());
                 batch = Batch::default();

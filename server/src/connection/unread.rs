@@ -1,4 +1,5 @@
-//! Input that a connection has read and not yet run. Between turns that is the beginning of a request, and nearly always nothing.
+//! Input that a connection has read and not yet run. Between turns that is the beginning of a request, and
+//! nearly always nothing.
 
 /// The bytes. Those that were run stay in front until it is worthwhile to move the rest.
 #[derive(Default)]
@@ -37,8 +38,8 @@ impl Unread {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Marks `bytes` at the front as run. Their memory is freed once they are more than the rest, so that a long pipeline is not
-    /// moved for each of its commands.
+    /// Marks `bytes` at the front as run. Their memory is freed once they are more than the rest, so that a
+    /// long pipeline is not moved for each of its commands.
     pub fn run(&mut self, bytes: usize) {
         self.done += bytes;
         if self.done == self.bytes.len() {

@@ -1,5 +1,5 @@
-//! A connection that waits: for its output to be sent, for replicas, for the end of a pause. It goes on reading, and notices when its
-//! client disconnects.
+//! A connection that waits: for its output to be sent, for replicas, for the end of a pause. It goes on
+//! reading, and notices when its client disconnects.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -14,11 +14,13 @@ use crate::platform::{self, OwnedReadHalf};
 use crate::reply_gate::Output;
 use crate::worker::Worker;
 
-/// A client that sends no more (it closed its side, or is being disconnected) must take some of its last output within this time.
+/// A client that sends no more (it closed its side, or is being disconnected) must take some of its last
+/// output within this time.
 const LAST_OUTPUT_PATIENCE_MS: u64 = 5000;
 
 impl Connection {
-    /// Waits for `work`. `None`: the client has closed its side, meanwhile or before, and `ends_with_client` was set.
+    /// Waits for `work`. `None`: the client has closed its side, meanwhile or before, and `ends_with_client`
+    /// was set.
     pub(super) async fn while_connected<T>(
         &mut self,
         mut work: Pin<Box<dyn Future<Output = T>>>,
@@ -41,11 +43,13 @@ impl Connection {
         Ok(done)
     }
 
-    /// Waits until at most `limit` bytes of output are unsent and the socket takes more. Unless `limit` is 0, as at the
-    /// end of the connection, it also waits until others have got most of what the client has published.
+    /// Waits until at most `limit` bytes of output are unsent and the socket takes more. Unless `limit` is 0,
+    /// as at the end of the connection, it also waits until others have got most of what the client has
+    /// published.
     ///
     /// # Errors
-    /// When the client has disconnected, or when it sends no more and takes no output for [`LAST_OUTPUT_PATIENCE_MS`].
+    /// When the client has disconnected, or when it sends no more and takes no output for
+    /// [`LAST_OUTPUT_PATIENCE_MS`].
     pub(super) async fn drain_below(&mut self, limit: usize) -> io::Result<()> {
         self.check_connected()?;
         self.outlet.output.borrow_mut().wake_when_sent = true;
@@ -65,9 +69,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for the next event of a waiting connection: a wake signal, a socket that takes more output, or input. Input is
-    /// read and kept. Otherwise the end of the client's side, which comes after it, would go unnoticed, and a client
-    /// that sends everything before it reads would never get on.
+    /// Waits for the next event of a waiting connection: a wake signal, a socket that takes more output, or
+    /// input. Input is read and kept. Otherwise the end of the client's side, which comes after it, would go
+    /// unnoticed, and a client that sends everything before it reads would never get on.
     ///
     /// # Errors
     /// When the client has disconnected or sends too much.
@@ -101,7 +105,8 @@ impl Connection {
     }
 }
 
-/// Reads into the worker's shared buffer first, so that a waiting connection needs no memory for input that does not come.
+/// Reads into the worker's shared buffer first, so that a waiting connection needs no memory for input that
+/// does not come.
 async fn read_ahead(worker: &Worker, input: &mut OwnedReadHalf, unread: &mut Unread) -> io::Result<usize> {
     poll_fn(|context| {
         let mut shared = worker.input.borrow_mut();

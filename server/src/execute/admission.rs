@@ -90,7 +90,8 @@ pub(super) fn admit(
     Ok(Admitted::Run)
 }
 
-/// Checks whether a transaction may have this command now. Like a command that writes, a script that says that it writes is refused on a replica.
+/// Checks whether a transaction may have this command now. Like a command that writes, a script that says
+/// that it writes is refused on a replica.
 pub(super) fn check_queued(
     node: &Node,
     id: CommandId,
@@ -104,8 +105,8 @@ pub(super) fn check_queued(
     check_writable(node, spec, config)
 }
 
-/// Whether the request must wait, because it is for a slot that this node is about to serve. The old master would only
-/// redirect the client back here.
+/// Whether the request must wait, because it is for a slot that this node is about to serve. The old master
+/// would only redirect the client back here.
 #[inline]
 fn waits_for_handover(
     node: &Node,
@@ -133,7 +134,8 @@ fn needs_coming_slot(
     keys::key_indexes_with_spec(spec, arguments).any(|index| waits(SlotId::of_key(arguments[index])))
 }
 
-/// Whether a pause of writes holds the request back. It holds PUBLISH back, too, because that reaches other nodes as a write does.
+/// Whether a pause of writes holds the request back. It holds PUBLISH back, too, because that reaches other
+/// nodes as a write does.
 fn may_write(
     node: &Node,
     session: &Session,

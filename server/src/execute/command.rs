@@ -41,20 +41,22 @@ pub(super) fn run_blocking_command(
     output: &mut Output,
     scratch: &mut RunScratch,
 ) -> CommandResult<Outcome> {
-    // A blocked client whose request is run again goes on with the arguments that were settled at first (XREAD … $).
+    // A blocked client whose request is run again goes on with the arguments that were settled at first
+    // (XREAD … $).
     let settled = session.queue_position.as_ref().and_then(|position| position.arguments.clone());
     let settled: Option<Vec<&[u8]>> =
         settled.as_ref().map(|words| words.iter().map(|word| &**word).collect());
     let arguments = settled.as_deref().unwrap_or(arguments);
-    // Created before the route is checked, so that a blocked client is notified of every change of roles after that check.
+    // Created before the route is checked, so that a blocked client is notified of every change of roles
+    // after that check.
     scratch.roles = node.peers().map(holdfast_replication::Handle::role_changes);
     let outcome = run_command(node, session, id, spec, arguments, output, scratch);
     scratch.roles = None;
     outcome
 }
 
-/// Runs a command: finds and locks the slots of its keys, calls its handler, appends its record to the log, and marks its
-/// reply with the LSN that it waits for.
+/// Runs a command: finds and locks the slots of its keys, calls its handler, appends its record to the log,
+/// and marks its reply with the LSN that it waits for.
 pub(super) fn run_command(
     node: &Arc<Node>,
     session: &mut Session,
@@ -131,7 +133,8 @@ pub(super) fn run_command(
     data.select(session.database());
     let bytes_max = if session.database() == DatabaseId::PARTS {
         check_parts(&data, spec, arguments)?;
-        // The limit for clients would leave another node with half a reply. `part_server.rs` refuses one that is longer than this.
+        // The limit for clients would leave another node with half a reply. `part_server.rs` refuses one that
+        // is longer than this.
         start + REPLY_BYTES_MAX + 1
     } else {
         if let Some(events) = events {
@@ -176,7 +179,8 @@ pub(super) fn run_command(
         return Ok(Outcome::retry_soon());
     }
 
-    // From here on the request is neither refused nor tried again. So now its client can be queued, if there was nothing to take.
+    // From here on the request is neither refused nor tried again. So now its client can be queued, if there
+    // was nothing to take.
     let blocked = match handler {
         Handler::Blocking(command) if matches!(result, Ok(Next::Blocked)) => {
             let call = (id, *command, spec, arguments);
@@ -189,7 +193,8 @@ pub(super) fn run_command(
     let committed = data.commit();
     let lsn = after_commit(node, session, output, (committed, served), events, (slots, clock));
     if let Some(blocked) = blocked {
-        // The client stays queued even if the log has failed: another worker may be taking an element for it already.
+        // The client stays queued even if the log has failed: another worker may be taking an element for it
+        // already.
         if let Ok(lsn) = lsn {
             blocked.raise_shown_lsn(lsn);
         }
@@ -218,8 +223,8 @@ pub(super) fn run_command(
     Ok(Outcome::Done)
 }
 
-/// Checks whether the log's disk has space for a request with this many bytes. Without it a large request would be executed, but
-/// its record could not be written, and everyone who reads what it changed would wait.
+/// Checks whether the log's disk has space for a request with this many bytes. Without it a large request
+/// would be executed, but its record could not be written, and everyone who reads what it changed would wait.
 ///
 /// # Errors
 /// MISCONF
@@ -257,7 +262,8 @@ fn make_room(
     Ok(())
 }
 
-/// What the connection's task does after a command whose handler has returned `next`, apart from sending a reply that is written already.
+/// What the connection's task does after a command whose handler has returned `next`, apart from sending a
+/// reply that is written already.
 #[inline(never)]
 fn outcome_of(
     next: Next,
@@ -272,8 +278,9 @@ fn outcome_of(
         Next::ReplyLater(reply) => Outcome::later(reply, row, (Lsn::ZERO, truncations), false),
         Next::ReplyAfterWait(reply) => Outcome::later(reply, row, (Lsn::ZERO, truncations), true),
         Next::AnswerLater(reply) => {
-            // A client may send all its commands, close its side, and then read the replies. But MIGRATE waits for as long as its client says,
-            // and a client that has disconnected while it waits for its turn to pop must not remove a member.
+            // A client may send all its commands, close its side, and then read the replies. But MIGRATE
+            // waits for as long as its client says, and a client that has disconnected while it waits for its
+            // turn to pop must not remove a member.
             let ends_with_client = matches!(id, CommandId::Migrate | CommandId::Zpopmin | CommandId::Zpopmax);
             Outcome::Later(LaterReply { reply, row, ends_with_client, is_wanted: true })
         }
@@ -284,8 +291,9 @@ fn outcome_of(
     }
 }
 
-/// Queues the client under the keys of a blocking command, at its old position if it was blocked before. Once their slots are unlocked,
-/// another worker may take an element for it. If the result is dropped then, the element is lost.
+/// Queues the client under the keys of a blocking command, at its old position if it was blocked before. Once
+/// their slots are unlocked, another worker may take an element for it. If the result is dropped then, the
+/// element is lost.
 #[inline(never)]
 fn queue_client(
     node: &Arc<Node>,
@@ -357,7 +365,8 @@ fn check_parts(
         return Err(CommandError::TryAgain);
     }
     let keys = keys::key_indexes_with_spec(spec, arguments).map(|key| arguments[key]);
-    // An older node sends a DEL that removes the key that says that a part is open together with the part, and may send it twice.
+    // An older node sends a DEL that removes the key that says that a part is open together with the part,
+    // and may send it twice.
     let checked = if spec.has(Flag::Readonly) { usize::MAX } else { 1 };
     keys.take(checked).try_for_each(|key| check_open(data, key))
 }
@@ -370,8 +379,8 @@ pub(super) fn may_lock_more_slots(node: &Node, handler: &Handler, arguments: Arg
             || matches!(handler, Handler::Script(_)) && node.scripts.may_use_several_slots(arguments))
 }
 
-/// Whether a long-running script holds a lock that the request needs. The request is tried again then, and meanwhile the
-/// worker's other clients are served.
+/// Whether a long-running script holds a lock that the request needs. The request is tried again then, and
+/// meanwhile the worker's other clients are served.
 #[inline]
 pub(super) fn is_locked_by_script(
     node: &Node,

@@ -1,4 +1,5 @@
-//! Notifies others of a request that has run: clients with caches, subscribers, SLOWLOG and LATENCY, a simulation.
+//! Notifies others of a request that has run: clients with caches, subscribers, SLOWLOG and LATENCY, a
+//! simulation.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -17,8 +18,8 @@ use crate::resp::Arguments;
 use crate::serve_blocked::Served;
 use crate::session::Session;
 
-/// Called when the slots are unlocked. Answers the blocked clients that the request has served, and hands over the messages
-/// that it has published. Returns the LSN that its reply waits for.
+/// Called when the slots are unlocked. Answers the blocked clients that the request has served, and hands
+/// over the messages that it has published. Returns the LSN that its reply waits for.
 ///
 /// # Errors
 /// MISCONF when the log could not take the request's records.
@@ -43,7 +44,8 @@ pub(super) fn after_commit(
     Ok(lsn)
 }
 
-/// Hands over the messages that the client has published. They are sent when everything that its replies have shown until now is safe.
+/// Hands over the messages that the client has published. They are sent when everything that its replies have
+/// shown until now is safe.
 #[inline(never)]
 fn publish(node: &Node, session: &mut Session, output: &mut Output, lsn: Lsn) {
     // After REPLICAOF this may be another log, which ends earlier.
@@ -53,8 +55,8 @@ fn publish(node: &Node, session: &mut Session, output: &mut Output, lsn: Lsn) {
     output.published.extend(session.published.drain(..).map(|published| (shown_lsn, published)));
 }
 
-/// Notes what clients with a cache must know of a command that has run: the keys that this client has read, so that it is
-/// notified when one of them changes, and that all keys are gone.
+/// Notes what clients with a cache must know of a command that has run: the keys that this client has read,
+/// so that it is notified when one of them changes, and that all keys are gone.
 #[inline]
 pub(super) fn note_for_caches(
     node: &Node,

@@ -18,7 +18,8 @@ pub enum Outcome {
     Close,
     /// The reply comes later. The client's next request runs after it.
     Later(LaterReply),
-    /// The command found nothing to take (BLPOP …), so the client is blocked. It gets its reply later, or the request is run again.
+    /// The command found nothing to take (BLPOP …), so the client is blocked. It gets its reply later, or the
+    /// request is run again.
     Blocked(Box<BlockedRequest>),
     /// The request may not run yet. It is tried again when this future ends.
     RetryAfter(Delay),
@@ -51,8 +52,8 @@ impl Outcome {
         Self::Later(LaterReply { reply, row, ends_with_client, is_wanted: true })
     }
 
-    /// The request is tried again after 2 ms, because this node is becoming master or replica, or hands its slots over. That
-    /// goes on until the route says which.
+    /// The request is tried again after 2 ms, because this node is becoming master or replica, or hands its
+    /// slots over. That goes on until the route says which.
     pub(super) fn retry_soon() -> Self {
         Self::RetryAfter(short_delay())
     }

@@ -18,8 +18,8 @@ pub(super) enum Reads {
     Keys,
 }
 
-/// Refuses KEYS and SCAN on a master while the cluster is down, because another node may have replaced it. A request
-/// with declared keys was checked by its route.
+/// Refuses KEYS and SCAN on a master while the cluster is down, because another node may have replaced it. A
+/// request with declared keys was checked by its route.
 pub(super) fn check_may_list_keys(node: &Node, reads: Reads) -> CommandResult {
     let is_down = || {
         let down = node.cluster.as_ref().and_then(|cluster| cluster.view().routes.down);
@@ -31,9 +31,10 @@ pub(super) fn check_may_list_keys(node: &Node, reads: Reads) -> CommandResult {
     Ok(())
 }
 
-/// Whether a request must wait until this node's change of role is finished. Until then a master does not even serve
-/// reads: it may lack the end of the log, and what it lacks has no LSN here that a reply could wait for. A replica serves
-/// only reads of clients that said READONLY: any other client was routed here when this node was still the master.
+/// Whether a request must wait until this node's change of role is finished. Until then a master does not
+/// even serve reads: it may lack the end of the log, and what it lacks has no LSN here that a reply could
+/// wait for. A replica serves only reads of clients that said READONLY: any other client was routed here when
+/// this node was still the master.
 pub(super) fn must_wait_for_role(
     node: &Node,
     session: &Session,
@@ -55,9 +56,10 @@ pub(super) fn must_wait_for_role(
     writes || node.cluster.is_some() && !is_served && !ignores_moves
 }
 
-/// Whether a read on a master may have returned data that are older than what another master has acknowledged. That is
-/// so when this node's lease ended before the read did, at `read_by_ns`. A change needs no lease, because it is not
-/// acknowledged once its epoch is over. The read is tried again, and refused when the lease does not come back.
+/// Whether a read on a master may have returned data that are older than what another master has
+/// acknowledged. That is so when this node's lease ended before the read did, at `read_by_ns`. A change needs
+/// no lease, because it is not acknowledged once its epoch is over. The read is tried again, and refused when
+/// the lease does not come back.
 #[inline]
 pub(super) fn read_without_lease(node: &Node, data: &LockedSlots<'_>, read_by_ns: u64) -> bool {
     let Some(cluster) = &node.cluster else { return false };

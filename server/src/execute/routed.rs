@@ -15,9 +15,10 @@ use crate::route::{self, Request};
 use crate::scripting;
 use crate::session::Session;
 
-/// The routes of the cluster, as a request sees them. They are loaded when its checks begin, and again under the locks of its slots
-/// ([`Routed::has_moved`]). To load them once for a connection's whole turn would not be enough, because the checks also ask for the node's role
-/// and for moving slots as they are now. A client could be sent back to the master that has just sent it here, or get READONLY instead of MOVED.
+/// The routes of the cluster, as a request sees them. They are loaded when its checks begin, and again under
+/// the locks of its slots ([`Routed::has_moved`]). To load them once for a connection's whole turn would not
+/// be enough, because the checks also ask for the node's role and for moving slots as they are now. A client
+/// could be sent back to the master that has just sent it here, or get READONLY instead of MOVED.
 pub(super) struct KnownRoutes {
     newest: Cache<Arc<ArcSwap<Routes>>, Arc<Routes>>,
     known: Arc<Routes>,
@@ -39,7 +40,8 @@ impl KnownRoutes {
     }
 }
 
-/// Finds the command's slots, in ascending order and without duplicates, and checks whether this node may serve them.
+/// Finds the command's slots, in ascending order and without duplicates, and checks whether this node may
+/// serve them.
 pub(super) fn check_route(
     node: &Node,
     session: &Session,
@@ -72,7 +74,8 @@ pub(super) fn check_route(
     if ids.is_empty() {
         return Ok(Routed::ANYWHERE);
     }
-    // Another node may ask for several parts of a partitioned sorted set at once. All other requests have one slot.
+    // Another node may ask for several parts of a partitioned sorted set at once. All other requests have one
+    // slot.
     if ids.len() > 1 && session.database() != DatabaseId::PARTS {
         return Err(CommandError::CrossSlot);
     }
@@ -80,7 +83,8 @@ pub(super) fn check_route(
     for &slot in &*ids {
         if !routes.serves(slot) {
             if spec.name == "sunsubscribe" {
-                // A subscription stays at this node when the channel's slot moves, and can only be ended here.
+                // A subscription stays at this node when the channel's slot moves, and can only be ended
+                // here.
                 ids.clear();
                 return Ok(Routed::ANYWHERE);
             }
@@ -106,8 +110,9 @@ impl Routed {
     /// For a request without keys, or without a cluster.
     pub const ANYWHERE: Self = Self(std::ptr::null());
 
-    /// Judges `checked`, which says whether the request may write. `false`: this node has become a replica since the request was routed here. When it
-    /// is routed again, its client is sent to the new master. Clients of a cluster do not expect READONLY.
+    /// Judges `checked`, which says whether the request may write. `false`: this node has become a replica
+    /// since the request was routed here. When it is routed again, its client is sent to the new master.
+    /// Clients of a cluster do not expect READONLY.
     #[inline]
     pub fn confirm(self, checked: CommandResult) -> CommandResult<bool> {
         match checked {
@@ -116,8 +121,9 @@ impl Routed {
         }
     }
 
-    /// Whether the routes have changed since. Call this while the request's slots are locked, and before `routes` are
-    /// refreshed in another way: a slot that was locked just after it had moved to another shard no longer belongs to this node.
+    /// Whether the routes have changed since. Call this while the request's slots are locked, and before
+    /// `routes` are refreshed in another way: a slot that was locked just after it had moved to another shard
+    /// no longer belongs to this node.
     pub fn has_moved(self, routes: &mut Option<KnownRoutes>) -> bool {
         // `routes` has kept the old routes alive until now, so the new ones cannot have the same address.
         self != Self::ANYWHERE

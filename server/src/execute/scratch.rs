@@ -22,7 +22,8 @@ use crate::platform;
 use crate::resp::Limits;
 use crate::session::Session;
 
-/// What a worker lends to one request after the other: memory, random numbers, the newest configuration and routes, and counters.
+/// What a worker lends to one request after the other: memory, random numbers, the newest configuration and
+/// routes, and counters.
 pub struct RunScratch {
     pub(super) slots: Scratch,
     /// Prefetches the memory of the keys that a connection's next requests name.
@@ -37,7 +38,8 @@ pub struct RunScratch {
     pub(super) last_name: LastName,
     /// All checks were passed, and the request's handler was called.
     pub(super) is_called: bool,
-    /// The LSN that the reply waits for when the handler answers with an error: an error shows the state of the slots, too.
+    /// The LSN that the reply waits for when the handler answers with an error: an error shows the state of
+    /// the slots, too.
     pub(super) shown_lsn: Lsn,
     /// For a request that may block its client: is notified of changes of roles.
     pub(super) roles: Option<Receiver<()>>,

@@ -24,7 +24,8 @@ fn a_client_is_queued_only_when_the_lease_covers_that_there_was_nothing_to_take(
     cluster.end_lease();
     let before = cluster.node.next_queue_number();
     assert!(matches!(client.request("BLPOP list 0"), Outcome::RetryAfter(_)));
-    // Another worker could have taken an element for the client between the unlocking of the slot and its next try.
+    // Another worker could have taken an element for the client between the unlocking of the slot and its
+    // next try.
     assert_eq!(cluster.node.next_queue_number(), before + 1, "the client was queued");
 }
 
@@ -132,7 +133,8 @@ fn a_request_is_routed_by_what_is_known_when_it_runs_and_not_when_its_turn_began
     }
 }
 
-/// A script should name its keys, so that their slot is checked before it runs. If it does not, the slot is checked when the script gets there.
+/// A script should name its keys, so that their slot is checked before it runs. If it does not, the slot is
+/// checked when the script gets there.
 #[test]
 fn a_script_that_names_no_key_is_run_again_until_its_slot_has_been_handed_over() {
     const SCRIPTS: [&str; 3] = [
@@ -218,7 +220,8 @@ fn scripts_in_a_cluster_take_several_slots_in_any_order_without_waiting_for_ever
     assert_eq!(sum, 0, "a transfer was executed in part");
 }
 
-/// A script that names its key has used one slot. Then it comes to a second one, while another command may be waiting for the first.
+/// A script that names its key has used one slot. Then it comes to a second one, while another command may be
+/// waiting for the first.
 #[test]
 fn a_script_that_does_not_get_a_second_slot_begins_again_unless_it_has_changed_something() {
     const SCRIPT: &str = "redis.call(ARGV[1], 'a', 0) return ARGV[2] and redis.call('GET', ARGV[2]) or 'one'";

@@ -1,5 +1,5 @@
-//! MULTI, EXEC, DISCARD, WATCH, UNWATCH. EXEC runs the queued commands under the locks of all their slots, and appends their
-//! records as one group.
+//! MULTI, EXEC, DISCARD, WATCH, UNWATCH. EXEC runs the queued commands under the locks of all their slots,
+//! and appends their records as one group.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -67,7 +67,8 @@ fn multi(session: &mut Session, output: &mut Output) -> CommandResult {
     Ok(())
 }
 
-/// Queues a command for EXEC. The size of the queue is limited like that of unread input, because its commands have not run yet either.
+/// Queues a command for EXEC. The size of the queue is limited like that of unread input, because its
+/// commands have not run yet either.
 #[inline(never)]
 pub(super) fn queue(
     session: &mut Session,
@@ -263,7 +264,8 @@ fn exec_queue(
     if must_wait_for_role(node, session, &data, writes, reads) {
         return Ok(Outcome::retry_soon());
     }
-    // Checked while the slots are locked, so that no watched key can change between this check and the commands.
+    // Checked while the slots are locked, so that no watched key can change between this check and the
+    // commands.
     if has_watched_key_changed(session, &mut data) {
         // The reply shows another client's change, which may not be acknowledged yet.
         let lsn = commit(data)?;
@@ -279,7 +281,8 @@ fn exec_queue(
     reply.array(queue.len());
     let selected = session.database();
     data.select(selected);
-    // A replica cannot apply its master's newer changes while the transaction holds the slots, nor become master.
+    // A replica cannot apply its master's newer changes while the transaction holds the slots, nor become
+    // master.
     let patience_ns =
         if node.is_replica() { config.load().replica_lag_max * 1_000_000 / 4 } else { u64::MAX };
     let mut context = DataContext { arguments: &[], data: &mut data, reply, rng, databases: node.databases };
@@ -313,8 +316,8 @@ fn exec_queue(
     Ok(if closes { Outcome::Close } else { Outcome::Done })
 }
 
-/// Checks every queued command as if it ran alone, makes room for all of them, and collects what they need. `None`: the routes
-/// have changed meanwhile.
+/// Checks every queued command as if it ran alone, makes room for all of them, and collects what they need.
+/// `None`: the routes have changed meanwhile.
 fn check_queue(
     node: &Arc<Node>,
     session: &mut Session,
@@ -399,8 +402,8 @@ fn has_watched_key_changed(session: &Session, data: &mut LockedSlots<'_>) -> boo
     has_changed
 }
 
-/// Runs the queued commands, and writes their replies. Returns whether the connection is to be closed. `None`: nothing was changed, and the
-/// transaction has to be run again ([`CommandError::SlotClosed`]).
+/// Runs the queued commands, and writes their replies. Returns whether the connection is to be closed.
+/// `None`: nothing was changed, and the transaction has to be run again ([`CommandError::SlotClosed`]).
 fn run_queue<'c>(
     node: &Arc<Node>,
     session: &mut Session,

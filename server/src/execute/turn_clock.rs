@@ -1,4 +1,5 @@
-//! The time, as a connection's turn sees it. It is read once per request, because the end of one request is the beginning of the next.
+//! The time, as a connection's turn sees it. It is read once per request, because the end of one request is
+//! the beginning of the next.
 
 use crate::platform;
 

@@ -1,4 +1,5 @@
-//! The format of a log line: as tracing writes it, with names instead of ids, and with a priority in front if systemd's journal reads it.
+//! The format of a log line: as tracing writes it, with names instead of ids, and with a priority in front if
+//! systemd's journal reads it.
 
 use std::fmt;
 
@@ -50,7 +51,8 @@ fn priority(level: Level) -> u8 {
     }
 }
 
-/// Whether standard output goes to systemd's journal: `JOURNAL_STREAM` names exactly this file (systemd.exec(5)).
+/// Whether standard output goes to systemd's journal: `JOURNAL_STREAM` names exactly this file
+/// (systemd.exec(5)).
 pub fn go_to_journal() -> bool {
     let Ok(stream) = std::env::var("JOURNAL_STREAM") else { return false };
     let Ok(output) = rustix::fs::fstat(std::io::stdout()) else { return false };

@@ -50,7 +50,8 @@ async fn serve(port: u16, stopped: oneshot::Receiver<()>) {
     stopped.await.ok();
 }
 
-/// Runs one command per line, and compares its reply with the text after `=>`. `PORT` stands for the other server's address.
+/// Runs one command per line, and compares its reply with the text after `=>`. `PORT` stands for the other
+/// server's address.
 fn run_dialogue(client: &mut RedisClient, port: u16, dialogue: &str) {
     for line in dialogue.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (command, expected) = line.split_once("=>").expect("a command and its reply");

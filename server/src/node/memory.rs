@@ -6,7 +6,8 @@ use super::Node;
 use crate::config::{Config, MaxmemoryPolicy};
 
 impl Node {
-    /// Whether data (as of now), the slots that hold them, and clients' buffers (as last measured) take more than `maxmemory`.
+    /// Whether data (as of now), the slots that hold them, and clients' buffers (as last measured) take more
+    /// than `maxmemory`.
     pub fn is_over_memory(&self, config: &Config) -> bool {
         self.would_be_over_memory(config, 0)
     }
@@ -32,7 +33,8 @@ impl Node {
         self.peak_memory_bytes.load(Ordering::Relaxed)
     }
 
-    /// Updates [`Self::used_memory_bytes`]. The size of the data is kept up to date with every change, so this is cheap.
+    /// Updates [`Self::used_memory_bytes`]. The size of the data is kept up to date with every change, so
+    /// this is cheap.
     pub fn measure_memory(&self) {
         let used_memory_bytes = self.all_memory_bytes();
         self.used_memory_bytes.store(used_memory_bytes, Ordering::Relaxed);
@@ -47,7 +49,8 @@ impl Node {
         self.operations_per_second.store(operations_per_second, Ordering::Relaxed);
     }
 
-    /// Tells other masters how much memory is left, so that they do not hand over slots whose keys would not fit.
+    /// Tells other masters how much memory is left, so that they do not hand over slots whose keys would not
+    /// fit.
     pub(super) fn report_memory_left(&self) {
         let Some(cluster) = &self.cluster else { return };
         let config = self.config.snapshot();

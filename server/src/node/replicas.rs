@@ -21,7 +21,8 @@ impl Node {
     /// Checks whether a write may run now.
     ///
     /// # Errors
-    /// READONLY on a replica, MISCONF when the log takes no records, NOREPLICAS when too few replicas are good.
+    /// READONLY on a replica, MISCONF when the log takes no records, NOREPLICAS when too few replicas are
+    /// good.
     #[inline]
     pub fn may_write(&self, config: &Config) -> Result<(), CommandError> {
         match self.store.log().health() {
@@ -38,9 +39,9 @@ impl Node {
         }
     }
 
-    /// How many replicas are good, and how many must be (`min-replicas-to-write`). `None`: there is no such rule, as in
-    /// Redis when either setting is 0. A good replica receives the log and was heard within `min-replicas-max-lag`. In
-    /// a cluster with `write-ack in-sync` it must also be in the in-sync set.
+    /// How many replicas are good, and how many must be (`min-replicas-to-write`). `None`: there is no such
+    /// rule, as in Redis when either setting is 0. A good replica receives the log and was heard within
+    /// `min-replicas-max-lag`. In a cluster with `write-ack in-sync` it must also be in the in-sync set.
     #[inline]
     pub fn good_replicas(&self, peers: &Handle, config: &Config) -> Option<(usize, usize)> {
         let wanted = config.min_replicas_to_write;

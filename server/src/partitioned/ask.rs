@@ -1,5 +1,5 @@
-//! The questions to the masters of a set's parts: ordinary commands and HF.PART, in the database of the parts. A question is about one part, or
-//! about all parts that a master has.
+//! The questions to the masters of a set's parts: ordinary commands and HF.PART, in the database of the
+//! parts. A question is about one part, or about all parts that a master has.
 
 use std::future::Future;
 
@@ -16,10 +16,11 @@ pub struct Ask {
     pub slot: SlotId,
     /// The command's words.
     pub words: Vec<Vec<u8>>,
-    /// Whether it may be sent again when its outcome is unknown: it reads, or has the same effect when it runs twice.
+    /// Whether it may be sent again when its outcome is unknown: it reads, or has the same effect when it
+    /// runs twice.
     pub may_repeat: bool,
-    /// Whether it does no harm when it runs after later commands. Otherwise it is not sent again to a master that may still get it on a connection
-    /// that was given up.
+    /// Whether it does no harm when it runs after later commands. Otherwise it is not sent again to a master
+    /// that may still get it on a connection that was given up.
     pub may_run_late: bool,
 }
 
@@ -36,7 +37,8 @@ impl Ask {
     }
 }
 
-/// A question about all parts of a set, which each master answers once for those that it has. It only reads, so it may be sent again.
+/// A question about all parts of a set, which each master answers once for those that it has. It only reads,
+/// so it may be sent again.
 #[derive(Clone, Debug)]
 pub struct JointAsk {
     /// The command's words before the keys.
@@ -47,18 +49,19 @@ pub struct JointAsk {
 
 /// The masters of a cluster, or what stands for them in a test.
 pub trait Masters {
-    /// Asks everything at once. The answers are in the order of the questions. An error of a master is an error here.
+    /// Asks everything at once. The answers are in the order of the questions. An error of a master is an
+    /// error here.
     fn ask(&self, asks: Vec<Ask>) -> impl Future<Output = Vec<CommandResult<Answer>>>;
 
-    /// Asks each master once; together the answers cover all parts. `None` if a master answers with an error, because it may run an older
-    /// version that does not know the question. The caller then asks about the parts one by one, which also shows any other error. The default
-    /// stands for masters of such a version.
+    /// Asks each master once; together the answers cover all parts. `None` if a master answers with an error,
+    /// because it may run an older version that does not know the question. The caller then asks about the
+    /// parts one by one, which also shows any other error. The default stands for masters of such a version.
     fn ask_jointly(&self, _: JointAsk) -> impl Future<Output = Option<Vec<Answer>>> {
         async { None }
     }
 
-    /// Call this before questions whose answers may take much memory. Waits until no other client of the worker holds such answers. Other
-    /// clients then wait until the calling command has ended.
+    /// Call this before questions whose answers may take much memory. Waits until no other client of the
+    /// worker holds such answers. Other clients then wait until the calling command has ended.
     ///
     /// # Errors
     /// When that takes too long.

@@ -1,5 +1,5 @@
-//! The commands that work on partitioned sorted sets: what each asks the parts, and how it makes its reply. Each command first runs in its
-//! ordinary handler, which checks the arguments and then finds the directory.
+//! The commands that work on partitioned sorted sets: what each asks the parts, and how it makes its reply.
+//! Each command first runs in its ordinary handler, which checks the arguments and then finds the directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -30,7 +30,8 @@ use crate::tracking::TrackingMode;
 
 /// The longest argument of a command, bytes. Members and bounds may be sent to all parts, several at a time.
 const ARGUMENT_BYTES_MAX: usize = 64 << 10;
-/// The longest command, bytes, with 32 more for each argument. It is limited because all clients of a worker share its connection to a master.
+/// The longest command, bytes, with 32 more for each argument. It is limited because all clients of a worker
+/// share its connection to a master.
 const COMMAND_BYTES_MAX: usize = 64 << 20;
 
 /// Runs a command whose key has a directory, outside of a transaction. The answer comes later.
@@ -377,7 +378,8 @@ async fn remove_ranks<M: Masters>(
     sum(set.ask_parts(&["HF.PART", "REMOVE"], &[low, high], false).await?, protocol)
 }
 
-/// ZPOPMIN ZPOPMAX: looks for the first members, and takes them out of their parts. If another client was faster, looks again.
+/// ZPOPMIN ZPOPMAX: looks for the first members, and takes them out of their parts. If another client was
+/// faster, looks again.
 async fn pop<M: Masters>(
     set: &PartitionedSet<'_, M>,
     count: Option<&&[u8]>,

@@ -1,6 +1,6 @@
-//! Sends questions to the masters of their slots. A question that a node has refused without running it is sent again, until the slot's master
-//! answers or the time is up. So a command waits for a failover or a moving slot. A question whose outcome is unknown is sent again only if it
-//! may run twice.
+//! Sends questions to the masters of their slots. A question that a node has refused without running it is
+//! sent again, until the slot's master answers or the time is up. So a command waits for a failover or a
+//! moving slot. A question whose outcome is unknown is sent again only if it may run twice.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -25,7 +25,8 @@ use crate::resp::as_client::write_request;
 /// Pauses before questions are asked again: the first, and the longest.
 const PAUSE_MS: (u64, u64) = (2, 50);
 
-/// The codes of errors with which a node refuses a command without running it: the command belongs to another node, or cannot run now.
+/// The codes of errors with which a node refuses a command without running it: the command belongs to another
+/// node, or cannot run now.
 const NOT_RUN: [&str; 6] = ["MOVED", "CLUSTERDOWN", "TRYAGAIN", "READONLY", "LOADING", "MASTERDOWN"];
 
 /// Answers questions about the parts that this node has itself.
@@ -51,8 +52,8 @@ impl Entrance {
         assert!(self.own.set(Box::new(own)).is_ok(), "a worker has one server of parts");
     }
 
-    /// The lock that a client holds while it pops from the set. Without it, clients of this worker that pop at the same time would compete for
-    /// the same members.
+    /// The lock that a client holds while it pops from the set. Without it, clients of this worker that pop
+    /// at the same time would compete for the same members.
     pub fn turn_to_pop(&self, set: SetId) -> Rc<Mutex<()>> {
         let mut turns = self.turns.borrow_mut();
         turns.retain(|_, turn| Rc::strong_count(turn) > 1);
@@ -96,8 +97,9 @@ impl Caller {
         platform::within_ms(self.until_ms.get().saturating_sub(platform::monotonic_ms()), work).await
     }
 
-    /// Sends the open questions, given by their numbers, to the present masters of their slots, and returns for each master the answers to its
-    /// questions. Leaves out questions about slots without a master, and those that this master may still get (`may_come`).
+    /// Sends the open questions, given by their numbers, to the present masters of their slots, and returns
+    /// for each master the answers to its questions. Leaves out questions about slots without a master, and
+    /// those that this master may still get (`may_come`).
     fn send(&self, questions: &Questions, open: Vec<usize>, may_come: &SentBefore) -> Vec<Sent> {
         let Some(cluster) = &self.node.cluster else { return Vec::new() };
         let view = cluster.view();
@@ -121,13 +123,15 @@ impl Caller {
         batches.into_iter().map(send).collect()
     }
 
-    /// Asks until all questions are answered, or the time is up. An answer to several questions is returned once.
+    /// Asks until all questions are answered, or the time is up. An answer to several questions is returned
+    /// once.
     async fn ask_until_answered(&self, questions: Questions) -> Vec<CommandResult<Answer>> {
         let mut answers: Vec<Option<CommandResult<Answer>>> = vec![None; questions.count()];
         let mut is_open = vec![true; answers.len()];
         let mut may_come = SentBefore::new();
         let mut pause_ms = PAUSE_MS.0;
-        // A command waits for the outcome of a change for the full time, even if it was sent late. Otherwise the outcome would stay unknown.
+        // A command waits for the outcome of a change for the full time, even if it was sent late. Otherwise
+        // the outcome would stay unknown.
         let until_ms = match (0..answers.len()).all(|number| questions.may_repeat(number)) {
             true => self.until_ms.get(),
             false => self.until_ms.get().max(platform::monotonic_ms() + self.patience_ms),
@@ -189,7 +193,8 @@ struct Sent {
     answers: Answers,
 }
 
-/// For questions that must not run late: the master that may still get them on a connection that was given up.
+/// For questions that must not run late: the master that may still get them on a connection that was given
+/// up.
 type SentBefore = BTreeMap<usize, Option<NodeId>>;
 
 /// The questions that a command asks at once. Each is about one slot, and has a number.

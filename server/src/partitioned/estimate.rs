@@ -1,6 +1,7 @@
-//! Estimates how many members of the whole set come before a place. Each master has sent some of its members as *marks*, each with its rank in
-//! that master's parts. The estimate assumes that the scores of the members between two marks are spread evenly. A wrong estimate costs a
-//! further round of questions, but never gives a wrong reply.
+//! Estimates how many members of the whole set come before a place. Each master has sent some of its members
+//! as *marks*, each with its rank in that master's parts. The estimate assumes that the scores of the members
+//! between two marks are spread evenly. A wrong estimate costs a further round of questions, but never gives
+//! a wrong reply.
 
 use super::ask::{number, unexpected};
 use super::merge::Window;
@@ -36,8 +37,8 @@ pub struct Beginning<'a> {
 }
 
 impl<'a> Curve<'a> {
-    /// Reads the answers of all masters to HF.PART MARKS. If `indexes` is not empty, the answers are those of single parts to HF.PART RANGE: for
-    /// each part one answer for each index, which begins there.
+    /// Reads the answers of all masters to HF.PART MARKS. If `indexes` is not empty, the answers are those of
+    /// single parts to HF.PART RANGE: for each part one answer for each index, which begins there.
     ///
     /// # Errors
     /// When an answer has another form.
@@ -66,8 +67,8 @@ impl<'a> Curve<'a> {
         Self { outside, inside, marks: windows.iter().zip(indexes).filter_map(mark).collect() }
     }
 
-    /// Estimates the number of members before the place. Returns the estimate, its variance, and the most by which it can be wrong where scores
-    /// cannot be used.
+    /// Estimates the number of members before the place. Returns the estimate, its variance, and the most by
+    /// which it can be wrong where scores cannot be used.
     fn locate(&self, place: Scored<'_>, down: bool, by_score: bool) -> (f64, f64, f64) {
         let next = self.marks.partition_point(|(mark, _)| mark.compare(place, down).is_lt());
         let most = self.marks.get(next).map_or(self.outside + self.inside, |(_, passed)| *passed);
@@ -105,9 +106,9 @@ fn locate<'a>(curves: &[Curve<'_>], place: Scored<'a>, down: bool, by_score: boo
     Beginning { place, expected, margin: unknown + DEVIATIONS * f64::sqrt(variance) }
 }
 
-/// The last place that is estimated to have at most `position` members of the whole set before it; `None` when there is none up to the last
-/// mark. With `by_score` the estimate uses scores, and the place nearly always has at most that many. Without, it certainly has, as long as the
-/// set does not change.
+/// The last place that is estimated to have at most `position` members of the whole set before it; `None`
+/// when there is none up to the last mark. With `by_score` the estimate uses scores, and the place nearly
+/// always has at most that many. Without, it certainly has, as long as the set does not change.
 pub fn last_beginning<'a>(
     curves: &[Curve<'a>],
     position: u64,

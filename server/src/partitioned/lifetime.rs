@@ -1,6 +1,6 @@
-//! Creates partitioned sorted sets, and deletes the parts of those that have ended. HF.ZPARTITION gives a key its directory, and then opens the
-//! parts. The set ends when no key of its slot has the directory any more, whatever removed it: DEL, expiry, FLUSHALL, another value. A worker
-//! notices that and deletes the parts.
+//! Creates partitioned sorted sets, and deletes the parts of those that have ended. HF.ZPARTITION gives a key
+//! its directory, and then opens the parts. The set ends when no key of its slot has the directory any more,
+//! whatever removed it: DEL, expiry, FLUSHALL, another value. A worker notices that and deletes the parts.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -50,8 +50,8 @@ pub(super) fn check_support(node: &Node) -> CommandResult {
     }
 }
 
-/// HF.ZPARTITION key [ALIAS name]: makes the key a partitioned sorted set, or a further name of the one that `name` has. The answer comes when
-/// the set can be used.
+/// HF.ZPARTITION key [ALIAS name]: makes the key a partitioned sorted set, or a further name of the one that
+/// `name` has. The answer comes when the set can be used.
 ///
 /// # Errors
 /// When the key exists, when a name is too long, or without a cluster.
@@ -157,8 +157,9 @@ async fn find(masters: &impl Masters, database: DatabaseId, key: &[u8]) -> Comma
     })
 }
 
-/// Removes parts. They cannot be used from then on. What is left in a connection that breaks may run much later, when the parts have come back from a
-/// backup. So each request names the opening of its part that it ends.
+/// Removes parts. They cannot be used from then on. What is left in a connection that breaks may run much
+/// later, when the parts have come back from a backup. So each request names the opening of its part that it
+/// ends.
 pub(super) async fn close_parts(
     masters: &impl Masters,
     directory: Directory,
@@ -180,7 +181,8 @@ pub(super) async fn close_parts(
     ask_by_version(masters, close.collect()).await
 }
 
-/// Asks each master in the first way; in the second one if it is of an older version, which does not know the first.
+/// Asks each master in the first way; in the second one if it is of an older version, which does not know the
+/// first.
 async fn ask_by_version(masters: &impl Masters, asks: Vec<(Ask, Ask)>) -> CommandResult {
     let (newer, older): (Vec<Ask>, Vec<Ask>) = asks.into_iter().unzip();
     let mut again = Vec::new();
@@ -215,8 +217,8 @@ pub async fn delete_ended_sets(node: Arc<Node>, entrance: Rc<Entrance>) {
     }
 }
 
-/// Deletes the parts of each of these sets that no key in `slot` names any more. `slot` is the one in which the sets were created. Returns the
-/// number of deleted sets.
+/// Deletes the parts of each of these sets that no key in `slot` names any more. `slot` is the one in which
+/// the sets were created. Returns the number of deleted sets.
 pub(super) async fn delete_if_ended(
     masters: &impl Masters,
     slot: SlotId,
@@ -225,8 +227,9 @@ pub(super) async fn delete_if_ended(
     let set_keys: Vec<Vec<u8>> = sets.iter().map(|set| set.id.set_key(slot)).collect();
     let mut words = vec![&b"HF.PART"[..], b"ENDED"];
     words.extend(set_keys.iter().map(Vec::as_slice));
-    // This node cannot decide it from its own data, because a failover may bring a name back. The slot's master answers when that can no longer
-    // happen. It searches the whole slot, so it is asked once for all sets.
+    // This node cannot decide it from its own data, because a failover may bring a name back. The slot's
+    // master answers when that can no longer happen. It searches the whole slot, so it is asked once for all
+    // sets.
     let answers = match masters.ask_one(Ask::repeatable(slot, &words)).await? {
         Answer::Array(answers) => answers,
         answer => vec![answer],
@@ -324,7 +327,8 @@ mod tests {
     use crate::partitioned_set::DIRECTORY_SCORE;
     use crate::test_node::{TestNode, block_on};
 
-    /// A node with many keys in one slot, among them the names of partitioned sets. The first set has no name any more.
+    /// A node with many keys in one slot, among them the names of partitioned sets. The first set has no name
+    /// any more.
     fn crowded_slot(sets: usize) -> (TestNode, SlotId) {
         let (test, slot, mut scratch) = (TestNode::standalone(), SlotId::of_key(b"t"), Scratch::default());
         let mut data = test.node.store.lock(&[slot], platform::wall_clock_ms(), &mut scratch);

@@ -1,5 +1,6 @@
-//! Connections to other masters. Each worker has its own, one for each master. The requests of all its clients share it: they are sent without
-//! waiting for the answers to earlier ones, and several go in one frame. A connection on which answers do not come is replaced.
+//! Connections to other masters. Each worker has its own, one for each master. The requests of all its
+//! clients share it: they are sent without waiting for the answers to earlier ones, and several go in one
+//! frame. A connection on which answers do not come is replaced.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -28,11 +29,12 @@ const FRAME_BYTES: usize = 64 << 10;
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// A connection without requests ends after this time.
 const IDLE_MS: u64 = 60_000;
-/// A command waits for the masters of parts for `cluster-node-timeout`, in which a silent master is noticed, and this much longer for its
-/// successor.
+/// A command waits for the masters of parts for `cluster-node-timeout`, in which a silent master is noticed,
+/// and this much longer for its successor.
 const FAILOVER_MS: u64 = 5000;
-/// A silent connection is given up this long before the time of the first command that waits for it is up, so that the command can still ask
-/// again. A master whose replica has failed answers earlier: it waits for the replica little longer than `cluster-node-timeout`.
+/// A silent connection is given up this long before the time of the first command that waits for it is up, so
+/// that the command can still ask again. A master whose replica has failed answers earlier: it waits for the
+/// replica little longer than `cluster-node-timeout`.
 const AGAIN_MS: u64 = 2500;
 /// The longest time between two looks at whether anything has come.
 const CHECK_MS_MAX: u64 = 500;
@@ -81,7 +83,8 @@ impl Drop for CountedBytes {
     }
 }
 
-/// The frames that were sent and not yet answered, oldest first: for each of their batches the number of requests, and the command that waits.
+/// The frames that were sent and not yet answered, oldest first: for each of their batches the number of
+/// requests, and the command that waits.
 type Unanswered = RefCell<VecDeque<Vec<(usize, Waiter)>>>;
 
 /// A connection to one master, or the attempt to get one.
@@ -111,7 +114,8 @@ impl Link {
             self.waiting_bytes.set(waiting + length);
             let waiter =
                 Waiter { answers, _counted: CountedBytes { all: self.waiting_bytes.clone(), own: length } };
-            // If the connection has just ended, the waiter is dropped, so the command learns that nothing was sent.
+            // If the connection has just ended, the waiter is dropped, so the command learns that nothing was
+            // sent.
             self.queue.send(Batch { bytes, count, waiter }).ok();
         }
         Box::pin(async move { answered.await.unwrap_or(Err(Lost::Unsent)) })
@@ -140,7 +144,8 @@ impl End {
     }
 }
 
-/// Serves a connection until it ends, falls silent, was idle for [`IDLE_MS`], or the other node is no longer a master.
+/// Serves a connection until it ends, falls silent, was idle for [`IDLE_MS`], or the other node is no longer
+/// a master.
 async fn run(node: Arc<Node>, to: NodeId, mut queued: mpsc::UnboundedReceiver<Batch>) {
     let Some(cluster) = &node.cluster else { return };
     let BusConnection { reader, writer, .. } = match cluster.dial_server(to).await {
@@ -178,8 +183,9 @@ async fn send(
             None if !unanswered.borrow().is_empty() => continue,
             _ => return End::GivenUp,
         };
-        // A frame costs as much as several requests. So it waits until the worker has looked for new events once, and takes the requests of the
-        // clients that are ready then. An idle worker does that at once. The busier it is, the more requests share a frame.
+        // A frame costs as much as several requests. So it waits until the worker has looked for new events
+        // once, and takes the requests of the clients that are ready then. An idle worker does that at once.
+        // The busier it is, the more requests share a frame.
         tokio::task::yield_now().await;
         let (mut frame, mut waiters) = (Vec::new(), Vec::new());
         let mut next = Some(first);
@@ -207,9 +213,9 @@ async fn send(
     }
 }
 
-/// Receives answers until the connection ends, or until nothing has come for `silence_ms` although answers are due (`None`). Then the connection
-/// may be interrupted while both nodes run, for example because a firewall has forgotten it. The operating system may take a quarter of an hour to
-/// notice that.
+/// Receives answers until the connection ends, or until nothing has come for `silence_ms` although answers
+/// are due (`None`). Then the connection may be interrupted while both nodes run, for example because a
+/// firewall has forgotten it. The operating system may take a quarter of an hour to notice that.
 async fn receive_until_silent(
     mut reader: FrameReader<impl AsyncRead + Unpin>,
     unanswered: &Unanswered,
@@ -247,7 +253,8 @@ async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, unanswered: &
         let Some(waiters) = unanswered.borrow_mut().pop_front() else { return End::GivenUp };
         let (mut unread, mut is_readable) = (&frame[..], true);
         for (count, waiter) in waiters {
-            // All requests of the frame have run, also those whose answers come after one that cannot be read.
+            // All requests of the frame have run, also those whose answers come after one that cannot be
+            // read.
             let answers: Option<Vec<Answer>> = match is_readable {
                 true => (0..count).map(|_| Answer::read(&mut unread)).collect(),
                 false => None,

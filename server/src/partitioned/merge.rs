@@ -78,12 +78,13 @@ impl<'a> Window<'a> {
 pub enum Merged {
     /// The members that were wanted.
     Complete(Vec<Entry>),
-    /// The windows with these indexes show too few members: a member that one of them does not show may come before the last wanted
-    /// one.
+    /// The windows with these indexes show too few members: a member that one of them does not show may come
+    /// before the last wanted one.
     TooShort(Vec<usize>),
 }
 
-/// Merges what all masters, or all parts, have between two places. Leaves out the first `skip` members, and returns the next `count`.
+/// Merges what all masters, or all parts, have between two places. Leaves out the first `skip` members, and
+/// returns the next `count`.
 pub fn merge(windows: &[Window<'_>], skip: u64, count: u64, down: bool) -> Merged {
     let there: u64 = windows.iter().map(|window| window.inside).sum();
     let end = skip.saturating_add(count).min(there);

@@ -1,10 +1,11 @@
-//! Runs commands for partitioned sorted sets: sorted sets whose members are spread over all masters. `partitioned_set.rs` says what is stored
-//! where.
+//! Runs commands for partitioned sorted sets: sorted sets whose members are spread over all masters.
+//! `partitioned_set.rs` says what is stored where.
 //!
-//! The node that serves the key's slot finds a directory there (`CommandError::Partitioned`). It releases the slot, asks the masters of the
-//! parts, and makes one reply of their answers. Parts on this node are asked in the same way, without a connection. Each master answers when
-//! its change is as safe as that of any command (`part_server.rs`). A part that does not answer is never taken for an empty one: the command
-//! waits for its next master, and ends with an error if there is none in time. Modules in layer order, lowest first.
+//! The node that serves the key's slot finds a directory there (`CommandError::Partitioned`). It releases the
+//! slot, asks the masters of the parts, and makes one reply of their answers. Parts on this node are asked in
+//! the same way, without a connection. Each master answers when its change is as safe as that of any command
+//! (`part_server.rs`). A part that does not answer is never taken for an empty one: the command waits for its
+//! next master, and ends with an error if there is none in time. Modules in layer order, lowest first.
 
 /// What is asked of the masters.
 mod ask;
@@ -37,7 +38,8 @@ use crate::commands::context::{CommandResult, DataContext, Next};
 use crate::node::Node;
 use crate::session::Session;
 
-/// Runs a command that its own handler has left to this module ([`CommandError::Partitioned`]), outside of a transaction. The answer comes later.
+/// Runs a command that its own handler has left to this module ([`CommandError::Partitioned`]), outside of a
+/// transaction. The answer comes later.
 ///
 /// # Errors
 /// [`CommandError::Partitioned`] when the command does not know partitioned sets.

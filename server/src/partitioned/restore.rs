@@ -1,6 +1,7 @@
-//! HF.ZRESTORE: brings a partitioned sorted set back from the backups of the shards. `holdfast import` sends it: first the key's directory,
-//! which is in the backup of one shard, then the members of each part, which are in the backups of all. A part can be used when it has all its
-//! members. A part that is open already stays as it is, unless it is to be replaced, so an import can be repeated.
+//! HF.ZRESTORE: brings a partitioned sorted set back from the backups of the shards. `holdfast import` sends
+//! it: first the key's directory, which is in the backup of one shard, then the members of each part, which
+//! are in the backups of all. A part can be used when it has all its members. A part that is open already
+//! stays as it is, unless it is to be replaced, so an import can be repeated.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -87,8 +88,8 @@ impl Step {
     }
 }
 
-/// Whether all members that a step of HF.PART FILL adds belong to this part. In another one ZSCORE would not find them, and ZPOPMIN would look for
-/// them for ever.
+/// Whether all members that a step of HF.PART FILL adds belong to this part. In another one ZSCORE would not
+/// find them, and ZPOPMIN would look for them for ever.
 fn fits(directory: Directory, part: usize, step: &[&[u8]]) -> bool {
     match step {
         [name, pairs @ ..] if is(name, "ADD") => {

@@ -1,15 +1,16 @@
-//! Finds members by their rank in the whole set, and counts members. Each master knows only the ranks in its own parts. But the parts are random
-//! samples of the set, because members are divided by their hash. So the member in the middle of the set has its place near the middle of each
-//! part.
+//! Finds members by their rank in the whole set, and counts members. Each master knows only the ranks in its
+//! own parts. But the parts are random samples of the set, because members are divided by their hash. So the
+//! member in the middle of the set has its place near the middle of each part.
 //!
 //! | the first member wanted | rounds in which all masters are asked |
 //! |---|---|
 //! | is near an end of the set, or of a range of scores | one: each master shows a few more members than its share |
 //! | is far from it | two: each master sends some of its members near that rank; from these the place of the first wanted member is estimated (`estimate.rs`), and reading begins a few members before it |
 //!
-//! There are more rounds when an estimate was wrong, for example because many members have the same score, and when the set has changed
-//! meanwhile. The result is exact all the same: in the last round each master also counts its members before the place where reading begins.
-//! Each part shows its members in one answer, so no member is left out or shown twice.
+//! There are more rounds when an estimate was wrong, for example because many members have the same score,
+//! and when the set has changed meanwhile. The result is exact all the same: in the last round each master
+//! also counts its members before the place where reading begins. Each part shows its members in one answer,
+//! so no member is left out or shown twice.
 
 use super::ask::{Ask, JointAsk, Masters, number, unexpected};
 use super::estimate::{Curve, last_beginning};
@@ -24,8 +25,8 @@ use crate::resp::Answer;
 
 /// The most members in one reply. They are merged in memory.
 pub const ENTRIES_MAX: u64 = 1 << 18;
-/// If more members than this come between the place where reading begins and the first wanted one, a closer place is looked for first. Reading
-/// this many members costs about as much as a further round.
+/// If more members than this come between the place where reading begins and the first wanted one, a closer
+/// place is looked for first. Reading this many members costs about as much as a further round.
 const SKIPPED_MAX: u64 = 500;
 /// The most rounds for one command. Two are nearly always enough.
 const STEPS_MAX: usize = 64;
@@ -93,8 +94,8 @@ struct Start {
     skip_max: u64,
     /// Number of members of the whole set before the first wanted one, once it is known.
     position: Option<u64>,
-    /// How many added or removed members the next round allows for. It is 0 until an estimate was wrong; from then on estimates do not use
-    /// scores.
+    /// How many added or removed members the next round allows for. It is 0 until an estimate was wrong; from
+    /// then on estimates do not use scores.
     reserve: u64,
 }
 
@@ -109,13 +110,14 @@ impl Start {
         (2 * self.reserve + RESERVE).min(RESERVE_MAX)
     }
 
-    /// How many members to leave out from the beginning of the span on, now that `outside` members are known to be before it. `None` if the
-    /// first wanted member is among those.
+    /// How many members to leave out from the beginning of the span on, now that `outside` members are known
+    /// to be before it. `None` if the first wanted member is among those.
     fn left(&self, outside: u64) -> Option<u64> {
         self.position.map_or(Some(self.skip), |position| position.checked_sub(outside))
     }
 
-    /// Makes a step of the answers of masters or parts. The inner error has the indexes of the answers that show too few members.
+    /// Makes a step of the answers of masters or parts. The inner error has the indexes of the answers that
+    /// show too few members.
     fn finish(&self, answers: &[Answer], count: u64) -> CommandResult<Result<Step, Vec<usize>>> {
         let windows = answers.iter().map(Window::read).collect::<CommandResult<Vec<_>>>()?;
         let Some(left) = self.left(windows.iter().map(|window| window.outside).sum()) else {
@@ -191,12 +193,14 @@ impl<M: Masters> PartitionedSet<'_, M> {
         Ok(count)
     }
 
-    /// The members of the span in the order of reading: leaves out `skip` of them, and returns the next `count`.
+    /// The members of the span in the order of reading: leaves out `skip` of them, and returns the next
+    /// `count`.
     ///
     /// # Errors
     /// The error of a part, and when more than [`ENTRIES_MAX`] members would be returned.
     pub async fn select(&self, span: Span, skip: u64, count: u64) -> CommandResult<Vec<Entry>> {
-        // `expected` only determines how many members each master should show. So members that are added after the count do no harm.
+        // `expected` only determines how many members each master should show. So members that are added
+        // after the count do no harm.
         let mut expected = count;
         if count > UNCOUNTED_MAX {
             expected = count.min(self.count(&span).await?.saturating_sub(skip));
@@ -228,7 +232,8 @@ impl<M: Masters> PartitionedSet<'_, M> {
         Err(CommandError::Text("ERR the set changes faster than it can be read: try again".into()))
     }
 
-    /// Looks for a place that is closer to the first wanted member, but still before it. Reads from there on if it is close enough.
+    /// Looks for a place that is closer to the first wanted member, but still before it. Reads from there on
+    /// if it is close enough.
     async fn approach(&self, start: &Start, count: (u64, u64)) -> CommandResult<Step> {
         let share = start.skip / self.directory.parts as u64;
         let [low, high, direction] = start.span.words();
@@ -272,8 +277,8 @@ impl<M: Masters> PartitionedSet<'_, M> {
         }
     }
 
-    /// Gets marks from each part, for masters that do not answer for all of their parts at once. Also returns the indexes of the marks within
-    /// each part; there is one answer for each part and index.
+    /// Gets marks from each part, for masters that do not answer for all of their parts at once. Also returns
+    /// the indexes of the marks within each part; there is one answer for each part and index.
     async fn marks_of_parts(&self, span: &Span, share: u64) -> CommandResult<(Vec<Answer>, Vec<u64>)> {
         let indexes: Vec<u64> =
             mark_indexes(share as usize, MARKS_OF_PART).map(|index| index as u64).collect();
@@ -282,7 +287,8 @@ impl<M: Masters> PartitionedSet<'_, M> {
         Ok((self.masters.ask_all(asks.collect()).await?, indexes))
     }
 
-    /// Reads from the beginning of the span on. About `expected` members are there, and at most `count` are wanted.
+    /// Reads from the beginning of the span on. About `expected` members are there, and at most `count` are
+    /// wanted.
     async fn read(&self, start: &Start, (expected, count): (u64, u64)) -> CommandResult<Step> {
         let (span, parts) = (&start.span, self.directory.parts);
         let wanted = (start.skip_max + start.reserve + expected) as usize;
@@ -301,7 +307,8 @@ impl<M: Masters> PartitionedSet<'_, M> {
         if is_long {
             self.masters.begin_long_read().await?;
         }
-        // There are many members, or they are long. Parts answer one after the other, so that the masters can serve other clients in between.
+        // There are many members, or they are long. Parts answer one after the other, so that the masters can
+        // serve other clients in between.
         let mut limits = vec![window_size(wanted, 1, parts) as u64; parts];
         let asks = limits.iter().enumerate().map(|(part, limit)| self.window(part, span, 0, *limit));
         let mut answers = self.masters.ask_all(asks.collect()).await?;

@@ -173,8 +173,8 @@ fn partitioned(
     wait(run(&set, (id, kind), &words, protocol, &mut Rng::with_seed(1)))
 }
 
-/// Runs the same commands on a partitioned set and on an ordinary one. The replies must be equal. `are_old`: the masters know no questions about
-/// several parts.
+/// Runs the same commands on a partitioned set and on an ordinary one. The replies must be equal. `are_old`:
+/// the masters know no questions about several parts.
 fn compare(directory: Directory, protocol: Protocol, are_old: bool, commands: impl Iterator<Item = String>) {
     let (masters, mut ordinary) = (AllMasters::new(), CommandTester::new(protocol));
     masters.are_old.set(are_old);

@@ -1,6 +1,7 @@
-//! Sends the output of many clients with one system call (io_uring) instead of one each. With one command per request,
-//! these calls take a fifth of a node's processor time (docs/performance.md has the figures). Where the system has no
-//! io_uring, or forbids it as many containers do, nothing is sent here, and the caller sends to each client by itself.
+//! Sends the output of many clients with one system call (io_uring) instead of one each. With one command per
+//! request, these calls take a fifth of a node's processor time (docs/performance.md has the figures). Where
+//! the system has no io_uring, or forbids it as many containers do, nothing is sent here, and the caller
+//! sends to each client by itself.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -42,8 +43,9 @@ impl BatchSender {
         self.0.is_some()
     }
 
-    /// Sends the beginning of each, as much as its socket takes now. Calls `sent` with the position of each and the number
-    /// of bytes sent. 0 means that the socket takes nothing now, or has failed; the next ordinary call on it says which.
+    /// Sends the beginning of each, as much as its socket takes now. Calls `sent` with the position of each
+    /// and the number of bytes sent. 0 means that the socket takes nothing now, or has failed; the next
+    /// ordinary call on it says which.
     pub fn send(&mut self, sends: &[PendingSend<'_>], mut sent: impl FnMut(usize, usize)) {
         for (first, sends) in (0..).step_by(BATCH_MAX).zip(sends.chunks(BATCH_MAX)) {
             let Some(ring) = &mut self.0 else { return };
@@ -68,9 +70,9 @@ fn send_batch(
             .flags(libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
             .build()
             .user_data(index as u64);
-        // SAFETY: the kernel reads `bytes` until the send is completed. With MSG_DONTWAIT that happens within the call
-        // that submits it. This function returns only after the kernel has reported every send that it took as
-        // completed (the loop below). `sends` is borrowed until then.
+        // SAFETY: the kernel reads `bytes` until the send is completed. With MSG_DONTWAIT that happens within
+        // the call that submits it. This function returns only after the kernel has reported every send that
+        // it took as completed (the loop below). `sends` is borrowed until then.
         unsafe { ring.submission().push(&send) }.map_err(io::Error::other)?;
     }
     let mut left = sends.len();

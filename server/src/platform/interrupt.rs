@@ -1,5 +1,6 @@
-//! Interrupts a thread of this process in the middle of whatever it does, so that it notices something at once. Go interrupts its threads in the
-//! same way, with the same signal: nothing else uses it, and without a handler it does nothing.
+//! Interrupts a thread of this process in the middle of whatever it does, so that it notices something at
+//! once. Go interrupts its threads in the same way, with the same signal: nothing else uses it, and without a
+//! handler it does nothing.
 
 #![expect(
     unsafe_code,
@@ -29,7 +30,8 @@ impl ThreadId {
 
     /// Has the thread run the handler. Nothing happens if it has ended.
     pub fn interrupt(self) {
-        // SAFETY: the numbers of a process, of a thread and of a signal, as the call wants them. It touches no memory.
+        // SAFETY: the numbers of a process, of a thread and of a signal, as the call wants them. It touches
+        // no memory.
         unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), self.0, SIGNAL) };
     }
 }
@@ -37,9 +39,11 @@ impl ThreadId {
 /// Sets what each thread does when it is interrupted.
 ///
 /// # Safety
-/// The handler does only what is allowed in the middle of anything else that the thread may do. For example, it does not allocate memory.
+/// The handler does only what is allowed in the middle of anything else that the thread may do. For example,
+/// it does not allocate memory.
 pub unsafe fn set_interrupt_handler(handler: extern "C" fn(c_int)) {
-    // SAFETY: zeros are a valid `sigaction`, with no other signal blocked. The handler has the type that belongs to these flags.
+    // SAFETY: zeros are a valid `sigaction`, with no other signal blocked. The handler has the type that
+    // belongs to these flags.
     let result = unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
         action.sa_sigaction = handler as *const () as libc::sighandler_t;

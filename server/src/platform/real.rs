@@ -71,7 +71,8 @@ impl AsyncRead for OwnedReadHalf {
 }
 
 impl OwnedWriteHalf {
-    /// Writes as much as the connection takes now. After `WouldBlock` the next call must begin with the same bytes.
+    /// Writes as much as the connection takes now. After `WouldBlock` the next call must begin with the same
+    /// bytes.
     ///
     /// # Errors
     /// `WouldBlock` when the connection takes nothing now. Any other error means that it has failed.
@@ -115,8 +116,8 @@ fn socket_of(half: &tcp::OwnedWriteHalf) -> &TcpStream {
 }
 
 impl SocketObserver {
-    /// Whether the client has closed the connection or its sending side, or the connection has ended. What the client sent before that
-    /// may still be unread. This is one system call, which never waits.
+    /// Whether the client has closed the connection or its sending side, or the connection has ended. What
+    /// the client sent before that may still be unread. This is one system call, which never waits.
     pub fn is_closed(&self) -> bool {
         match self {
             Self::Plain(half) => half.upgrade().is_none_or(|half| is_closed_by_peer(socket_of(&half))),
@@ -160,8 +161,8 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Sets the options of a client's socket: replies are sent at once, and a connection is probed after `keepalive_s`
-/// seconds of silence, so that a lost client is noticed (0: no probes).
+/// Sets the options of a client's socket: replies are sent at once, and a connection is probed after
+/// `keepalive_s` seconds of silence, so that a lost client is noticed (0: no probes).
 ///
 /// # Errors
 /// The operating system's error.
@@ -176,8 +177,9 @@ pub fn configure(stream: &TcpStream, keepalive_s: u64) -> io::Result<()> {
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(idle).with_interval(interval).with_retries(3))
 }
 
-/// Whether `count` more files can be opened beside this socket, or half of the process's limit if that is less. The
-/// system gives every new file the lowest free number, so the socket's number tells how many are open.
+/// Whether `count` more files can be opened beside this socket, or half of the process's limit if that is
+/// less. The system gives every new file the lowest free number, so the socket's number tells how many are
+/// open.
 pub fn leaves_room_for(stream: &TcpStream, count: u64) -> bool {
     let most = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     let number = u64::try_from(stream.as_raw_fd()).unwrap_or(0);

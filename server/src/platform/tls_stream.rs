@@ -1,5 +1,5 @@
-//! A client's socket under TLS, with the same calls as a plain one. Both halves of a connection share it. They may,
-//! because a connection never leaves its worker's thread.
+//! A client's socket under TLS, with the same calls as a plain one. Both halves of a connection share it.
+//! They may, because a connection never leaves its worker's thread.
 
 use std::cell::RefCell;
 use std::io::{self, Read, Write};
@@ -22,7 +22,8 @@ pub struct TlsStream {
 
 struct Session {
     tls: ServerConnection,
-    /// Bytes at the front of the unsent output that are encrypted already, while the socket has not taken all of them.
+    /// Bytes at the front of the unsent output that are encrypted already, while the socket has not taken all
+    /// of them.
     encrypted: usize,
 }
 
@@ -60,8 +61,8 @@ impl TlsStream {
         &self.socket
     }
 
-    /// Sends the beginning of `bytes`, and returns how many bytes of it the socket has taken. After `WouldBlock` the
-    /// next call must begin with the same bytes, because some of them are encrypted already.
+    /// Sends the beginning of `bytes`, and returns how many bytes of it the socket has taken. After
+    /// `WouldBlock` the next call must begin with the same bytes, because some of them are encrypted already.
     ///
     /// # Errors
     /// `WouldBlock` when the socket takes nothing now. Any other error means that the connection has failed.
@@ -82,7 +83,8 @@ impl TlsStream {
         self.socket.writable().await
     }
 
-    /// Reads what the client has sent. This also does the TLS session's own work: its beginning, its keys, its end.
+    /// Reads what the client has sent. This also does the TLS session's own work: its beginning, its keys,
+    /// its end.
     ///
     /// # Errors
     /// When the connection fails, or the client does not speak TLS as the configuration wants it.
@@ -99,7 +101,8 @@ impl TlsStream {
                 Err(error) => return Poll::Ready(Err(error)),
             }
             match self.send(tls) {
-                // The task is woken when the socket takes more. The client may have to send something before that, so this goes on reading.
+                // The task is woken when the socket takes more. The client may have to send something before
+                // that, so this goes on reading.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     if self.socket.poll_write_ready(context)?.is_ready() {
                         continue;

@@ -35,8 +35,8 @@ pub struct Output {
     pub(super) is_held: bool,
     /// The outlet's output is sent in this turn.
     pub(super) is_due: bool,
-    /// Messages that the client has published since its output was last submitted, each with the LSN that must be safe
-    /// before others may get it.
+    /// Messages that the client has published since its output was last submitted, each with the LSN that
+    /// must be safe before others may get it.
     pub published: Vec<(Lsn, Publication)>,
     /// Memory of the published messages that others may not get yet, bytes.
     pub unpublished_bytes: usize,
@@ -53,8 +53,9 @@ impl Output {
     pub fn gate(&mut self, lsn: Lsn) {
         let end = self.bytes.len();
         match self.gates.back_mut() {
-            // An earlier reply of this connection waits for as much or more, and replies stay in order. Or both replies
-            // show records that are not written yet: one write takes both, so they are released together.
+            // An earlier reply of this connection waits for as much or more, and replies stay in order. Or
+            // both replies show records that are not written yet: one write takes both, so they are released
+            // together.
             Some((last_end, last_lsn)) if *last_lsn >= lsn || *last_lsn > self.written => {
                 *last_end = end;
                 *last_lsn = lsn.max(*last_lsn);
@@ -76,7 +77,8 @@ impl Output {
         }
     }
 
-    /// Everything that was written, and the LSN that has to be safe before it may be shown. For output that no gate sends.
+    /// Everything that was written, and the LSN that has to be safe before it may be shown. For output that
+    /// no gate sends.
     pub fn take_all(self) -> (Vec<u8>, Lsn) {
         let lsn = self.gates.back().map_or(Lsn::ZERO, |&(_, lsn)| lsn);
         (self.bytes, lsn)
@@ -92,13 +94,14 @@ impl Output {
         if hard_limit == 0 { usize::MAX } else { self.sent.saturating_add(hard_limit).saturating_add(1) }
     }
 
-    /// Closes the connection when its reply has reached [`Self::bytes_max`]: such a reply is incomplete, even if the
-    /// limit was raised since.
+    /// Closes the connection when its reply has reached [`Self::bytes_max`]: such a reply is incomplete, even
+    /// if the limit was raised since.
     pub fn break_if_incomplete(&mut self, bytes_max: usize) {
         self.is_broken |= self.bytes.len() >= bytes_max;
     }
 
-    /// The LSN that the first held reply waits for. It may be that of a reply which the client did not want (CLIENT REPLY).
+    /// The LSN that the first held reply waits for. It may be that of a reply which the client did not want
+    /// (CLIENT REPLY).
     pub fn first_held_lsn(&self) -> Option<Lsn> {
         self.gates.front().map(|&(_, lsn)| lsn)
     }
@@ -112,8 +115,8 @@ impl Output {
         }
     }
 
-    /// Sends what no gate holds back, as far as the socket takes it. The first `sent_already` bytes of it were sent
-    /// before; the returned number includes them.
+    /// Sends what no gate holds back, as far as the socket takes it. The first `sent_already` bytes of it
+    /// were sent before; the returned number includes them.
     fn send(&mut self, stream: &OwnedWriteHalf, sent_already: usize) -> usize {
         let before = self.sent;
         self.sent += sent_already;
@@ -141,8 +144,8 @@ impl Output {
         count
     }
 
-    /// Frees the memory of sent bytes once they are more than the unsent ones. Otherwise the buffer of a client that
-    /// always has some output left would only grow.
+    /// Frees the memory of sent bytes once they are more than the unsent ones. Otherwise the buffer of a
+    /// client that always has some output left would only grow.
     fn free_sent(&mut self) {
         if self.sent == self.bytes.len() {
             self.bytes.clear();
@@ -173,7 +176,8 @@ pub struct Outlet {
 }
 
 impl Outlet {
-    /// Sends what may be sent now, except for the first `sent_already` bytes. Wakes the connection's task when it has to act.
+    /// Sends what may be sent now, except for the first `sent_already` bytes. Wakes the connection's task
+    /// when it has to act.
     pub(super) fn send(&self, sent_already: usize) -> usize {
         let count = self.send_open(sent_already);
         let output = self.output.borrow();

@@ -1,4 +1,5 @@
-//! The client's side of the Redis protocol, for a node that asks another one: writes requests, and reads replies of RESP2.
+//! The client's side of the Redis protocol, for a node that asks another one: writes requests, and reads
+//! replies of RESP2.
 
 use holdfast_storage::number::parse_i64;
 
@@ -37,7 +38,8 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// Reads the reply at the front of `bytes`, and moves `bytes` behind it. `None`: it is not complete, or no reply.
+    /// Reads the reply at the front of `bytes`, and moves `bytes` behind it. `None`: it is not complete, or
+    /// no reply.
     pub fn read(bytes: &mut &[u8]) -> Option<Self> {
         Self::read_at(bytes, 0)
     }

@@ -1,13 +1,15 @@
-//! Parses the requests at the front of the read buffer in one pass, as many as their memory is fetched together for. It takes only
-//! complete requests in the usual form, as nearly all are. Every other request is left to
-//! [`RequestParser::next`](super::RequestParser::next), which remembers how far it came and reports what is wrong.
+//! Parses the requests at the front of the read buffer in one pass, as many as their memory is fetched
+//! together for. It takes only complete requests in the usual form, as nearly all are. Every other request is
+//! left to [`RequestParser::next`](super::RequestParser::next), which remembers how far it came and reports
+//! what is wrong.
 
 use holdfast_storage::prefetch_batch::BATCH_MAX;
 use smallvec::SmallVec;
 
 use super::limits::{Arguments, Limits, UNAUTHENTICATED_ARGUMENTS_MAX};
 
-/// Words that a batch holds without allocating memory. A batch with this many words or more takes no further request.
+/// Words that a batch holds without allocating memory. A batch with this many words or more takes no further
+/// request.
 const WORDS: usize = 64;
 
 /// Complete requests, one after the other. Their words are slices of the read buffer.
@@ -29,8 +31,8 @@ struct RequestEnd {
 }
 
 impl<'b> Batch<'b> {
-    /// Replaces the content by the requests at the front of `bytes`. The batch stays empty when the first request
-    /// is incomplete or has an unusual form.
+    /// Replaces the content by the requests at the front of `bytes`. The batch stays empty when the first
+    /// request is incomplete or has an unusual form.
     pub(super) fn fill(&mut self, bytes: &'b [u8], limits: &Limits) {
         self.words.clear();
         (self.count, self.next, self.next_word) = (0, 0, 0);
@@ -90,10 +92,11 @@ impl<'b> Batch<'b> {
     }
 }
 
-/// Reads a header line at the front of `bytes`: the byte `kind`, a number of one to three digits, CR LF. Returns the number and the
-/// line's length. `None` when the line is incomplete or has another form.
+/// Reads a header line at the front of `bytes`: the byte `kind`, a number of one to three digits, CR LF.
+/// Returns the number and the line's length. `None` when the line is incomplete or has another form.
 pub(super) fn short_number(bytes: &[u8], kind: u8) -> Option<(usize, usize)> {
-    // Such a line has at most six bytes. If fewer have arrived, zeros stand in for the rest: they match neither a digit nor a line end.
+    // Such a line has at most six bytes. If fewer have arrived, zeros stand in for the rest: they match
+    // neither a digit nor a line end.
     let line = match bytes.first_chunk::<6>() {
         Some(line) => *line,
         None => {

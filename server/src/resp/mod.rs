@@ -1,5 +1,5 @@
-//! The Redis serialization protocol: requests parsed in place, replies encoded for RESP2 or RESP3. The modules are in layer order,
-//! lowest first.
+//! The Redis serialization protocol: requests parsed in place, replies encoded for RESP2 or RESP3. The
+//! modules are in layer order, lowest first.
 
 /// Splits a line into words by Redis's quoting rules.
 pub mod quoting;

@@ -8,10 +8,12 @@ use std::ops::Range;
 #[error("unbalanced quotes")]
 pub struct UnbalancedQuotes;
 
-/// Splits `line` into words: appends their bytes to `text` and their ranges in `text` to `words`. As in C, a zero byte ends the line.
+/// Splits `line` into words: appends their bytes to `text` and their ranges in `text` to `words`. As in C, a
+/// zero byte ends the line.
 ///
 /// # Errors
-/// When quotes are unbalanced. `words` then has the words before the faulty one; `text` may also have a part of that one.
+/// When quotes are unbalanced. `words` then has the words before the faulty one; `text` may also have a part
+/// of that one.
 pub fn split_into(
     line: &[u8],
     text: &mut Vec<u8>,

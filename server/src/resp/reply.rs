@@ -1,5 +1,5 @@
-//! FORMAT: replies, RESP2 and RESP3 (redis.io, "Redis serialization protocol specification"). Encodes them into a buffer
-//! that the caller provides and reuses.
+//! FORMAT: replies, RESP2 and RESP3 (redis.io, "Redis serialization protocol specification"). Encodes them
+//! into a buffer that the caller provides and reuses.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -38,8 +38,8 @@ const UNCHECKED_BYTES: usize = 64 << 20;
 #[must_use = "an aggregate without its length breaks the protocol"]
 pub struct AggregateStart(usize);
 
-/// Whether an output of this length may double while the machine has so many bytes of memory left. So it takes less than half of what was left
-/// when it began.
+/// Whether an output of this length may double while the machine has so many bytes of memory left. So it
+/// takes less than half of what was left when it began.
 fn may_double(length: usize, available_bytes: u64) -> bool {
     length as u64 <= available_bytes / 4
 }
@@ -50,9 +50,9 @@ impl<'a> ReplyWriter<'a> {
         Self { out, protocol, bytes_max: usize::MAX, room_bytes: usize::MAX }
     }
 
-    /// Leaves bulk strings out once `out` has `bytes_max` bytes. A client with so much output is disconnected and never gets the rest,
-    /// so the node needs no memory for it. The same happens when the machine has no memory for the reply: a short request can name a large
-    /// value thousands of times.
+    /// Leaves bulk strings out once `out` has `bytes_max` bytes. A client with so much output is disconnected
+    /// and never gets the rest, so the node needs no memory for it. The same happens when the machine has no
+    /// memory for the reply: a short request can name a large value thousands of times.
     pub fn with_output_limit(self, bytes_max: usize) -> Self {
         let room_bytes = bytes_max.min(self.out.len().saturating_add(UNCHECKED_BYTES));
         Self { bytes_max, room_bytes, ..self }
@@ -120,7 +120,8 @@ impl<'a> ReplyWriter<'a> {
         self.out.extend_from_slice(b"+OK\r\n");
     }
 
-    /// Writes an error. Its text begins with the code (`ERR …`, `WRONGTYPE …`). Line breaks in it become spaces.
+    /// Writes an error. Its text begins with the code (`ERR …`, `WRONGTYPE …`). Line breaks in it become
+    /// spaces.
     pub fn error(&mut self, error: &(impl Display + ?Sized)) {
         self.out.push(b'-');
         let start = self.out.len();
@@ -147,7 +148,8 @@ impl<'a> ReplyWriter<'a> {
         self.header(b':', count);
     }
 
-    /// Makes room for strings of these lengths. A large reply whose buffer grows step by step takes several times its size meanwhile.
+    /// Makes room for strings of these lengths. A large reply whose buffer grows step by step takes several
+    /// times its size meanwhile.
     pub fn reserve_bulks(&mut self, lengths: impl Iterator<Item = usize>) {
         let bytes = lengths.map(|length| length + BULK_FRAME_BYTES).sum::<usize>();
         // If the system refuses so much at once, the buffer grows step by step after all.
@@ -211,7 +213,8 @@ impl<'a> ReplyWriter<'a> {
         self.header(b'*', length);
     }
 
-    /// Begins a map of `pairs` keys and values, which the caller writes next. In RESP2 it is an array of twice that length.
+    /// Begins a map of `pairs` keys and values, which the caller writes next. In RESP2 it is an array of
+    /// twice that length.
     pub fn map(&mut self, pairs: usize) {
         match self.protocol {
             Protocol::Resp2 => self.header(b'*', pairs * 2),
@@ -224,12 +227,14 @@ impl<'a> ReplyWriter<'a> {
         self.header(if self.is_resp3() { b'~' } else { b'*' }, length);
     }
 
-    /// Begins a push message (one outside the order of replies) of `length` replies, which the caller writes next. In RESP2 it is an array.
+    /// Begins a push message (one outside the order of replies) of `length` replies, which the caller writes
+    /// next. In RESP2 it is an array.
     pub fn push(&mut self, length: usize) {
         self.header(if self.is_resp3() { b'>' } else { b'*' }, length);
     }
 
-    /// Begins attributes of the next reply: `pairs` keys and values, which the caller writes next. Only RESP3 has attributes.
+    /// Begins attributes of the next reply: `pairs` keys and values, which the caller writes next. Only RESP3
+    /// has attributes.
     pub fn attributes(&mut self, pairs: usize) {
         self.header(b'|', pairs);
     }
@@ -265,7 +270,8 @@ impl<'a> ReplyWriter<'a> {
         });
     }
 
-    /// Writes text that a client shows unchanged, with its three-letter format (`txt`, `mkd`); in RESP2 as a string.
+    /// Writes text that a client shows unchanged, with its three-letter format (`txt`, `mkd`); in RESP2 as a
+    /// string.
     pub fn verbatim(&mut self, format: &[u8; 3], text: &[u8]) {
         if !self.is_resp3() {
             return self.bulk(text);
@@ -282,8 +288,8 @@ impl<'a> ReplyWriter<'a> {
         self.out.extend_from_slice(encoded);
     }
 
-    /// Begins an aggregate whose length is known only after its elements are written. End it with [`Self::end_array`],
-    /// [`Self::end_map`] or [`Self::end_set`]. Such aggregates can be nested.
+    /// Begins an aggregate whose length is known only after its elements are written. End it with
+    /// [`Self::end_array`], [`Self::end_map`] or [`Self::end_set`]. Such aggregates can be nested.
     pub fn begin_aggregate(&mut self) -> AggregateStart {
         AggregateStart(self.out.len())
     }

@@ -1,6 +1,6 @@
-//! FORMAT: requests (redis.io, "Redis serialization protocol specification", "Inline commands"). They are parsed in place: an
-//! argument is a range of the bytes that were read. No memory is reserved for an announced length. When more bytes arrive, those
-//! already examined are not examined again.
+//! FORMAT: requests (redis.io, "Redis serialization protocol specification", "Inline commands"). They are
+//! parsed in place: an argument is a range of the bytes that were read. No memory is reserved for an
+//! announced length. When more bytes arrive, those already examined are not examined again.
 
 use std::fmt;
 use std::ops::Range;
@@ -19,7 +19,8 @@ const UNAUTHENTICATED_BULK_BYTES_MAX: usize = 16 * 1024;
 /// Number of ranges whose memory is kept for the next request. The memory of a larger request is freed.
 const RANGES_KEPT: usize = 1024;
 
-/// The bytes are not a valid request. The connection must be closed, because it is not known where the next request begins.
+/// The bytes are not a valid request. The connection must be closed, because it is not known where the next
+/// request begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProtocolError {
     /// The number of arguments is not an integer, or too large.
@@ -88,7 +89,8 @@ pub struct RequestParser {
     at: usize,
     /// Number of bytes from `at` on that are known to contain no line end.
     searched: usize,
-    /// The arguments found so far, as ranges that count from the request's first byte. For an inline command: ranges of `inline`.
+    /// The arguments found so far, as ranges that count from the request's first byte. For an inline command:
+    /// ranges of `inline`.
     ranges: Vec<Range<usize>>,
     /// The words of an inline command, unquoted.
     inline: Vec<u8>,
@@ -129,9 +131,9 @@ impl RequestParser {
         !batch.is_empty()
     }
 
-    /// Returns the request that begins at `buffer[*start..]`, or `None` while it is incomplete. Blank requests in front of it are
-    /// skipped: `*start` moves behind them, and the caller may drop the bytes before `*start`. After `None` the caller must keep
-    /// `buffer[*start..]` and append to it.
+    /// Returns the request that begins at `buffer[*start..]`, or `None` while it is incomplete. Blank
+    /// requests in front of it are skipped: `*start` moves behind them, and the caller may drop the bytes
+    /// before `*start`. After `None` the caller must keep `buffer[*start..]` and append to it.
     ///
     /// # Errors
     /// When the bytes are not a valid request. The connection must then be closed.
@@ -240,7 +242,8 @@ impl RequestParser {
         }
     }
 
-    /// As [`short_number`], for the line at `at`. `None` also when the number is above `max`. Moves `at` behind the line.
+    /// As [`short_number`], for the line at `at`. `None` also when the number is above `max`. Moves `at`
+    /// behind the line.
     fn short_number(&mut self, bytes: &[u8], kind: u8, max: usize) -> Option<usize> {
         let (number, length) = short_number(bytes.get(self.at..)?, kind)?;
         (number <= max).then(|| {
@@ -250,7 +253,8 @@ impl RequestParser {
         })
     }
 
-    /// Returns the line at `at` without its line end, or `None` until both bytes of the line end have arrived. Moves `at` behind the line.
+    /// Returns the line at `at` without its line end, or `None` until both bytes of the line end have
+    /// arrived. Moves `at` behind the line.
     fn line<'b>(
         &mut self,
         bytes: &'b [u8],

@@ -1,7 +1,7 @@
 //! `coroutine.resume` and `coroutine.wrap` for scripts. The library's other functions are Lua's own.
 //!
-//! These two do what Lua's do. But each coroutine is a Lua state of its own, and a script that runs for too long is interrupted by way of the state
-//! that runs (`interrupt.rs`).
+//! These two do what Lua's do. But each coroutine is a Lua state of its own, and a script that runs for too
+//! long is interrupted by way of the state that runs (`interrupt.rs`).
 
 #![expect(
     unsafe_code,
@@ -18,14 +18,17 @@ use super::interrupt;
 use super::lua_stack::closure;
 
 unsafe extern "C-unwind" {
-    /// Has `to` count the nested calls of `from` as its own, so that coroutines that resume one another do not use up the thread's stack.
+    /// Has `to` count the nested calls of `from` as its own, so that coroutines that resume one another do
+    /// not use up the thread's stack.
     fn lua_setlevel(from: *mut lua_State, to: *mut lua_State);
 }
 
-/// Errors that Lua raises where nothing catches a lack of memory: it would end the process. For a string that exists it needs no memory.
+/// Errors that Lua raises where nothing catches a lack of memory: it would end the process. For a string that
+/// exists it needs no memory.
 const KEPT_TEXTS: [&str; 2] = ["C stack overflow", "error in error handling"];
 
-/// Adds `resume` and `wrap` to the table `host`. `error_for_script` converts an error that has ended a coroutine.
+/// Adds `resume` and `wrap` to the table `host`. `error_for_script` converts an error that has ended a
+/// coroutine.
 ///
 /// # Errors
 /// When Lua has no memory for them.
@@ -56,7 +59,8 @@ unsafe extern "C-unwind" fn resume(state: *mut lua_State) -> c_int {
 
 /// `coroutine.wrap (f)`
 unsafe extern "C-unwind" fn wrap(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `resume`. The closure gets two upvalues: the function that converts errors, and the coroutine.
+    // SAFETY: as in `resume`. The closure gets two upvalues: the function that converts errors, and the
+    // coroutine.
     unsafe {
         if ffi::lua_type(state, 1) != ffi::LUA_TFUNCTION || ffi::lua_iscfunction(state, 1) != 0 {
             ffi::luaL_argerror(state, 1, c"Lua function expected".as_ptr());
@@ -87,10 +91,11 @@ unsafe extern "C-unwind" fn go_on_wrapped(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Runs a coroutine until it yields or ends. It gets the `arguments` on top of the stack. Returns how many results stand there then; `None`: an error
-/// stands there.
+/// Runs a coroutine until it yields or ends. It gets the `arguments` on top of the stack. Returns how many
+/// results stand there then; `None`: an error stands there.
 unsafe fn go_on(state: *mut lua_State, coroutine: *mut lua_State, arguments: c_int) -> Option<c_int> {
-    // SAFETY: the caller's stack keeps the coroutine alive. What is moved between the stacks has its place there.
+    // SAFETY: the caller's stack keeps the coroutine alive. What is moved between the stacks has its place
+    // there.
     unsafe {
         if let Some(problem) = why_not(state, coroutine) {
             ffi::lua_pushliteral(state, problem);

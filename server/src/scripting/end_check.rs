@@ -1,5 +1,5 @@
-//! Ends scripts that run for too long, or that a client has killed. The check is made every few thousand instructions of a script, in each of
-//! its commands, and by library functions that can take long.
+//! Ends scripts that run for too long, or that a client has killed. The check is made every few thousand
+//! instructions of a script, in each of its commands, and by library functions that can take long.
 
 use std::cell::RefCell;
 use std::fmt;

@@ -47,7 +47,8 @@ fn is_refusal(error: &Error) -> bool {
     }
 }
 
-/// The line of the script that is running. While a function outside the script runs, it is the line that called it.
+/// The line of the script that is running. While a function outside the script runs, it is the line that
+/// called it.
 fn line(lua: &Lua) -> Option<usize> {
     (0..)
         .map_while(|level| {
@@ -59,7 +60,8 @@ fn line(lua: &Lua) -> Option<usize> {
         .next()
 }
 
-/// An error as Redis raises it: a table with a text if it comes from one of Redis's functions, and otherwise a text.
+/// An error as Redis raises it: a table with a text if it comes from one of Redis's functions, and otherwise
+/// a text.
 pub fn as_raised(lua: &Lua, error: Value) -> mlua::Result<Value> {
     let Value::Error(error) = error else { return Ok(error) };
     let text = lua.create_string(message(&error))?;
@@ -71,8 +73,8 @@ pub fn as_raised(lua: &Lua, error: Value) -> mlua::Result<Value> {
     Ok(Value::Table(table))
 }
 
-/// Converts an error to what a script's `pcall` gets in Redis: its text, even if it was raised as a table with a text. With `as_table`:
-/// a table with the text and the line.
+/// Converts an error to what a script's `pcall` gets in Redis: its text, even if it was raised as a table
+/// with a text. With `as_table`: a table with the text and the line.
 pub fn error_for_script(lua: &Lua, error: Value, as_table: bool) -> mlua::Result<Value> {
     let (text, has_code) = match as_raised(lua, error)? {
         Value::Table(table) if as_table && table.raw_get::<Value>("line")?.is_integer() => {

@@ -30,8 +30,8 @@ fn text(text: &'static str) -> CommandError {
     CommandError::Text(text.into())
 }
 
-/// If a request calls a function: loads its library into this worker's Lua state. The caller must not hold a slot,
-/// because this runs the library's text.
+/// If a request calls a function: loads its library into this worker's Lua state. The caller must not hold a
+/// slot, because this runs the library's text.
 pub fn prepare(node: &Node, handler: &Handler, request: Arguments<'_>) {
     refresh(node);
     let Handler::Script(ScriptCommand::Call { .. }) = handler else { return };
@@ -74,7 +74,8 @@ pub fn refresh(node: &Node) {
     node.libraries.set(LibrarySet { version, lsn, libraries });
 }
 
-/// Time limit for loading a library, ms. Its text only registers functions, so it needs more time only by mistake.
+/// Time limit for loading a library, ms. Its text only registers functions, so it needs more time only by
+/// mistake.
 const LOAD_MS_MAX: u64 = 500;
 
 /// Runs a library's text and finds out which functions it registers.
@@ -255,7 +256,8 @@ const HELP: &[&str] = &[
     "      libraries with the new libraries.",
 ];
 
-/// A change of the libraries that is not written yet. The whole request is checked before anything is changed.
+/// A change of the libraries that is not written yet. The whole request is checked before anything is
+/// changed.
 struct Changes<'l> {
     loaded: &'l LibrarySet,
     removed: Vec<String>,
@@ -348,7 +350,8 @@ impl<'l> Changes<'l> {
     }
 }
 
-/// The slot in which this node stores new libraries: the first slot that it owns, or the first of all if it owns none.
+/// The slot in which this node stores new libraries: the first slot that it owns, or the first of all if it
+/// owns none.
 fn library_slot(node: &Node) -> SlotId {
     let view = node.cluster.as_ref().map(|cluster| cluster.view());
     let is_own =

@@ -1,8 +1,10 @@
-//! Ends scripts whose single steps take long. To convert a text of 100 MB to a number takes 0.3 s, for `tonumber` and for an addition. A comparison
-//! reads such a text, too. Lua checks only every some thousand instructions whether the script must end. So the node interrupts the thread of a
-//! script that should have ended (`housekeeping.rs`), and Lua checks after the step that is under way.
+//! Ends scripts whose single steps take long. To convert a text of 100 MB to a number takes 0.3 s, for
+//! `tonumber` and for an addition. A comparison reads such a text, too. Lua checks only every some thousand
+//! instructions whether the script must end. So the node interrupts the thread of a script that should have
+//! ended (`housekeeping.rs`), and Lua checks after the step that is under way.
 //!
-//! Lua has one function that can be called while it runs, in a signal handler on the same thread, for just this purpose: `lua_sethook`.
+//! Lua has one function that can be called while it runs, in a signal handler on the same thread, for just
+//! this purpose: `lua_sethook`.
 
 #![expect(unsafe_code, reason = "without an interruption the check comes hours too late; see the module")]
 
@@ -60,7 +62,8 @@ pub unsafe fn run<R: FromLuaMulti>(
     result
 }
 
-/// Runs a coroutine of the running script, by `resume`. While it runs, it is interrupted, and not the Lua state that waits for it.
+/// Runs a coroutine of the running script, by `resume`. While it runs, it is interrupted, and not the Lua
+/// state that waits for it.
 ///
 /// # Safety
 /// The coroutine lives until `resume` returns, and `resume` does not unwind.
@@ -71,16 +74,19 @@ pub unsafe fn run_coroutine(coroutine: *mut lua_State, resume: impl FnOnce() -> 
     how
 }
 
-/// What a thread does that is interrupted. It allocates nothing, takes no lock, and calls nothing of Lua's but what Lua allows here.
+/// What a thread does that is interrupted. It allocates nothing, takes no lock, and calls nothing of Lua's
+/// but what Lua allows here.
 extern "C" fn on_interrupt(_: c_int) {
     check_every(1);
 }
 
-/// Has the running Lua state check each time after this many instructions, and forget how many it has counted.
+/// Has the running Lua state check each time after this many instructions, and forget how many it has
+/// counted.
 fn check_every(instructions: u32) {
     let state = STATE.with(|running| running.load(Ordering::Relaxed));
     if !state.is_null() {
-        // SAFETY: the state runs on this thread. Lua allows `lua_sethook` in the middle of anything, and `lua_gethook` only reads a field.
+        // SAFETY: the state runs on this thread. Lua allows `lua_sethook` in the middle of anything, and
+        // `lua_gethook` only reads a field.
         unsafe {
             ffi::lua_sethook(state, ffi::lua_gethook(state), ffi::LUA_MASKCOUNT, instructions as c_int);
         }

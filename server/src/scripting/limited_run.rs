@@ -1,4 +1,5 @@
-//! What scripts and functions have in common when they run: their flags, the limit of their time, what they may not change for their client.
+//! What scripts and functions have in common when they run: their flags, the limit of their time, what they
+//! may not change for their client.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use crate::resp::Arguments;
 use crate::scripts::CodeKind;
 use crate::session::Session;
 
-/// Runs a script or a function: checks its flags, limits its time, and restores what its commands have set for the client.
+/// Runs a script or a function: checks its flags, limits its time, and restores what its commands have set
+/// for the client.
 ///
 /// # Errors
 /// The script's error. [`CommandError::SlotClosed`] when the request has to be run again.
@@ -29,7 +31,8 @@ pub fn run_limited(
         flags.check(node, context.data, &config, (read_only, is_out_of_memory))?;
     }
     let read_only = read_only || flags.is_some_and(|flags| flags.no_writes);
-    // While a script holds slots on a replica, the master's newer changes wait for it, and so does a failover to this node.
+    // While a script holds slots on a replica, the master's newer changes wait for it, and so does a failover
+    // to this node.
     let patience_ms = if node.is_replica() { config.replica_lag_max / 4 } else { 0 };
     let busy = match config.busy_reply_threshold {
         threshold if patience_ms > 0 && (threshold == 0 || threshold > patience_ms) => {

@@ -1,13 +1,17 @@
-//! What every script uses, on Lua's C interface: `redis.call` and `redis.pcall`, KEYS and ARGV, and replies that are no tables.
+//! What every script uses, on Lua's C interface: `redis.call` and `redis.pcall`, KEYS and ARGV, and replies
+//! that are no tables.
 //!
-//! mlua's safe interface makes new closures for each script, and copies each value through a second stack: EVAL of a lock's release
-//! took 7.6 µs of processor time that way, where redis-server takes 3.0 (docs/performance.md has the figures of today).
+//! mlua's safe interface makes new closures for each script, and copies each value through a second stack:
+//! EVAL of a lock's release took 7.6 µs of processor time that way, where redis-server takes 3.0
+//! (docs/performance.md has the figures of today).
 //!
 //! What the unsafe code relies on:
-//! * Lua raises errors by `longjmp`, which skips destructors. So no value that needs dropping is alive across a call of Lua's interface that
-//!   can raise one. Those are all that allocate: `lua_pushlstring`, `lua_createtable`, `lua_rawset`, `lua_rawseti`, `luaL_checkstack`.
+//! * Lua raises errors by `longjmp`, which skips destructors. So no value that needs dropping is alive across
+//!   a call of Lua's interface that can raise one. Those are all that allocate: `lua_pushlstring`,
+//!   `lua_createtable`, `lua_rawset`, `lua_rawseti`, `luaL_checkstack`.
 //! * `exec_raw` runs its closure in protected mode, so an error comes back as a `Result`.
-//! * `CALLS` is set only while `with_calls` has the exclusive borrow of the calls, and only the thread's own Lua state reads it.
+//! * `CALLS` is set only while `with_calls` has the exclusive borrow of the calls, and only the thread's own
+//!   Lua state reads it.
 
 #![expect(
     unsafe_code,
@@ -47,13 +51,15 @@ pub fn with_calls<R>(calls: &mut RedisCalls<'_, '_, '_>, work: impl FnOnce() -> 
     result
 }
 
-/// Sets the protocol of the replies that the running script gets (`redis.setresp`). `false`: no script is running.
+/// Sets the protocol of the replies that the running script gets (`redis.setresp`). `false`: no script is
+/// running.
 pub fn set_protocol(protocol: Protocol) -> bool {
     let calls = CALLS.get();
     if calls.is_null() {
         return false;
     }
-    // SAFETY: `with_calls` borrows the calls exclusively while the pointer is set, and no other reference to them is alive here.
+    // SAFETY: `with_calls` borrows the calls exclusively while the pointer is set, and no other reference to
+    // them is alive here.
     unsafe { (*calls).protocol = protocol };
     true
 }
@@ -82,7 +88,8 @@ impl KeptFunction {
     /// When Lua has no memory for it.
     pub fn new(lua: &Lua, function: Function) -> mlua::Result<Self> {
         let keep = |state: *mut lua_State| {
-            // SAFETY: the function is on top of the stack; `luaL_ref` takes it away. Nothing here needs dropping.
+            // SAFETY: the function is on top of the stack; `luaL_ref` takes it away. Nothing here needs
+            // dropping.
             unsafe {
                 let number = ffi::luaL_ref(state, ffi::LUA_REGISTRYINDEX);
                 ffi::lua_pushinteger(state, i64::from(number));
@@ -117,8 +124,8 @@ pub fn run(
     arguments: &[&[u8]],
 ) -> mlua::Result<Ended> {
     let run = |state: *mut lua_State| {
-        // SAFETY: only numbers and borrowed slices are alive in this closure. The reply is written between calls of Lua's interface; a string
-        // that is written stays on the stack until then.
+        // SAFETY: only numbers and borrowed slices are alive in this closure. The reply is written between
+        // calls of Lua's interface; a string that is written stays on the stack until then.
         unsafe {
             ffi::luaL_checkstack(state, 8, c"no room for a script".as_ptr());
             ffi::lua_rawgeti(state, ffi::LUA_REGISTRYINDEX, run.0);
@@ -145,8 +152,8 @@ pub fn run(
     })
 }
 
-/// Calls `load_library` of the prelude with a library and the function that registers the library's functions. Returns whether the library
-/// ended without an error, and the error.
+/// Calls `load_library` of the prelude with a library and the function that registers the library's
+/// functions. Returns whether the library ended without an error, and the error.
 ///
 /// # Errors
 /// When Lua has no memory left.
@@ -172,12 +179,14 @@ unsafe fn push_strings(state: *mut lua_State, words: &[&[u8]]) {
     }
 }
 
-/// Writes the value on top of the stack as the script's reply; `false`: it is a table, or something that only the slower way knows.
+/// Writes the value on top of the stack as the script's reply; `false`: it is a table, or something that only
+/// the slower way knows.
 ///
 /// # Safety
 /// A script is running, and `CALLS` is set.
 unsafe fn write_simple_reply(state: *mut lua_State) -> bool {
-    // SAFETY: `with_calls` borrows the calls exclusively while the pointer is set. None of the functions of Lua called here raises an error.
+    // SAFETY: `with_calls` borrows the calls exclusively while the pointer is set. None of the functions of
+    // Lua called here raises an error.
     let (calls, kind) = unsafe { (&mut *CALLS.get(), ffi::lua_type(state, -1)) };
     match kind {
         // SAFETY: it is a string, on the stack until the caller removes it.
@@ -215,7 +224,8 @@ unsafe extern "C-unwind" fn is_in_c(state: *mut lua_State) -> c_int {
     1
 }
 
-/// Runs the command whose words are on the stack. Pushes its reply, or, and returns `false`, a table with the text of the error.
+/// Runs the command whose words are on the stack. Pushes its reply, or, and returns `false`, a table with the
+/// text of the error.
 ///
 /// # Safety
 /// Called by Lua, with the words as arguments. An error skips the caller's destructors.
@@ -224,8 +234,9 @@ unsafe fn run_command(state: *mut lua_State) -> bool {
     let (is_done, output): (bool, &[u8]) = if calls.is_null() {
         (false, b"ERR redis.call can only be used while a script runs")
     } else {
-        // SAFETY: `with_calls` borrows the calls exclusively while the pointer is set, and no other reference to them is alive: commands do not
-        // call scripts. All that `call_words` made is dropped when it returns.
+        // SAFETY: `with_calls` borrows the calls exclusively while the pointer is set, and no other reference
+        // to them is alive: commands do not call scripts. All that `call_words` made is dropped when it
+        // returns.
         let calls = unsafe { &mut *calls };
         (call_words(state, calls), calls.output())
     };
@@ -251,7 +262,8 @@ fn call_words(state: *mut lua_State, calls: &mut RedisCalls<'_, '_, '_>) -> bool
     }
     let (mut bytes, mut numbers) = (0, SmallVec::<[u8; 32]>::new());
     let mut words = SmallVec::<[Word<'_>; 8]>::new();
-    // SAFETY: none of the functions called on the state raises an error. The words stay on the stack until this function's caller returns to Lua.
+    // SAFETY: none of the functions called on the state raises an error. The words stay on the stack until
+    // this function's caller returns to Lua.
     unsafe {
         for index in 1..=ffi::lua_gettop(state) {
             words.push(match ffi::lua_type(state, index) {
@@ -300,7 +312,8 @@ impl<'b> EncodedReply<'b> {
 /// Pushes a table with one field, whose value `push_value` pushes.
 ///
 /// # Safety
-/// There are three places on the stack and those that `push_value` needs. An error skips the caller's destructors.
+/// There are three places on the stack and those that `push_value` needs. An error skips the caller's
+/// destructors.
 unsafe fn push_field(state: *mut lua_State, name: &[u8], push_value: impl FnOnce(*mut lua_State)) {
     // SAFETY: as the caller promises.
     unsafe {
@@ -355,7 +368,8 @@ unsafe fn push_reply(state: *mut lua_State, reply: &mut EncodedReply<'_>) {
                 });
             }
             b'%' | b'~' => push_field(state, if kind == b'%' { b"map" } else { b"set" }, |state| {
-                // Without a size, as in Redis: the order in which `pairs` returns the entries depends on how the table has grown.
+                // Without a size, as in Redis: the order in which `pairs` returns the entries depends on how
+                // the table has grown.
                 ffi::lua_createtable(state, 0, 0);
                 for _ in 0..number() {
                     push_reply(state, reply);

@@ -1,7 +1,7 @@
-//! Lua scripts: EVAL, EVALSHA and their read-only forms. A script runs on its client's worker, under the locks of its
-//! keys' slots. Its changes are one group of the log: after a crash all of them are there, or none. A script that runs for
-//! longer than `busy-reply-threshold` is ended, because it keeps its slots locked and its worker's other clients wait.
-//! Modules in layer order, lowest first.
+//! Lua scripts: EVAL, EVALSHA and their read-only forms. A script runs on its client's worker, under the
+//! locks of its keys' slots. Its changes are one group of the log: after a crash all of them are there, or
+//! none. A script that runs for longer than `busy-reply-threshold` is ended, because it keeps its slots
+//! locked and its worker's other clients wait. Modules in layer order, lowest first.
 
 /// Formats numbers as C does.
 mod numbers;
@@ -63,12 +63,14 @@ pub fn command(
     }
 }
 
-/// Whether the script or function that a request runs may change something, as far as its flags tell. The caller must not hold a slot.
+/// Whether the script or function that a request runs may change something, as far as its flags tell. The
+/// caller must not hold a slot.
 pub fn may_write(node: &Node, command: ScriptCommand, request: Arguments<'_>) -> bool {
     command.may_write() && !flags_of(node, command, request).is_some_and(|flags| flags.no_writes)
 }
 
-/// Whether a request runs a script or a function whose flags say that it may write. The caller must not hold a slot.
+/// Whether a request runs a script or a function whose flags say that it may write. The caller must not hold
+/// a slot.
 pub fn says_that_it_writes(node: &Node, request: Arguments<'_>) -> bool {
     let handler = request.first().and_then(|name| CommandId::lookup(name)).map(handler);
     let Some(Handler::Script(command)) = handler else { return false };
@@ -94,7 +96,8 @@ fn flags_of(node: &Node, command: ScriptCommand, request: Arguments<'_>) -> Opti
     }
 }
 
-/// What `server/lua` has changed in Lua itself. Scripts cannot call `load`, so these use a state without a sandbox.
+/// What `server/lua` has changed in Lua itself. Scripts cannot call `load`, so these use a state without a
+/// sandbox.
 #[cfg(test)]
 mod tests {
     #[test]

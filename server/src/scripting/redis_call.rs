@@ -1,8 +1,9 @@
-//! `redis.call`: runs a command for a script. The command works on the slots that the script holds. Slots of keys that the script has not
-//! declared are locked when a command needs them.
+//! `redis.call`: runs a command for a script. The command works on the slots that the script holds. Slots of
+//! keys that the script has not declared are locked when a command needs them.
 //!
-//! A script that uses several slots needs the multi-slot lock, so that no two scripts wait for each other. Outside a cluster every script has it
-//! from the beginning. In a cluster scripts for different slots run side by side. So there only those begin with the lock that are likely to need it
+//! A script that uses several slots needs the multi-slot lock, so that no two scripts wait for each other.
+//! Outside a cluster every script has it from the beginning. In a cluster scripts for different slots run
+//! side by side. So there only those begin with the lock that are likely to need it
 //! (`Scripts::may_use_several_slots`). Another one that comes to a second slot tries to get it then.
 
 use std::sync::Arc;
@@ -35,7 +36,8 @@ const REPLY_BYTES_MAX: usize = 1 << 30;
 pub struct Permissions {
     /// They may write.
     pub change: bool,
-    /// They may need more memory. Otherwise memory was used up when the script began, and it does not have the flag `allow-oom`.
+    /// They may need more memory. Otherwise memory was used up when the script began, and it does not have
+    /// the flag `allow-oom`.
     pub use_memory: bool,
     /// In a cluster they may use keys of several slots, as long as this node serves them all.
     pub use_several_slots: bool,
@@ -61,7 +63,8 @@ pub struct RedisCalls<'r, 'c, 's> {
     /// The reply to the script's client.
     pub reply: &'r mut ReplyWriter<'c>,
     output: Vec<u8>,
-    /// Whether the current command has reached its handler. If it fails, it counts as failed then, otherwise as rejected.
+    /// Whether the current command has reached its handler. If it fails, it counts as failed then, otherwise
+    /// as rejected.
     is_called: bool,
 }
 
@@ -94,8 +97,8 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         }
     }
 
-    /// Runs a command. [`Self::output`] has its encoded reply then, which may be an error that the command wrote itself. `false`: the command was
-    /// refused or failed, and the output has the text of the error.
+    /// Runs a command. [`Self::output`] has its encoded reply then, which may be an error that the command
+    /// wrote itself. `false`: the command was refused or failed, and the output has the text of the error.
     pub fn call(&mut self, words: Arguments<'_>) -> bool {
         self.is_called = false;
         let running = self.running;
@@ -160,11 +163,13 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         if !self.may.change && (spec.has(Flag::Write) || is_unflagged_write(id)) {
             return Err(text("ERR Write commands are not allowed from read-only scripts."));
         }
-        // A script that has changed something runs to its end, whatever happens to the disk or to the replicas:
-        // half of its changes would be worse. Only what takes too much memory or disk space itself is refused.
+        // A script that has changed something runs to its end, whatever happens to the disk or to the
+        // replicas: half of its changes would be worse. Only what takes too much memory or disk space itself
+        // is refused.
         if spec.has(Flag::Write) && !self.running.has_written() {
             match invoke::check_writable_with_slots(self.node, self.data, spec, self.config) {
-                // There was memory when the script began, or the script has the flag `allow-oom`. Then all of it runs.
+                // There was memory when the script began, or the script has the flag `allow-oom`. Then all of
+                // it runs.
                 Err(CommandError::Oom) if self.may.use_memory => {}
                 result => result?,
             }
@@ -292,8 +297,8 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
     }
 }
 
-/// Whether a command that may visit any slot visits none with these arguments, and changes nothing: most subcommands of CLUSTER, and those of
-/// DEBUG with which clients are tested.
+/// Whether a command that may visit any slot visits none with these arguments, and changes nothing: most
+/// subcommands of CLUSTER, and those of DEBUG with which clients are tested.
 fn visits_no_slot(spec: &CommandSpec, words: Arguments<'_>) -> bool {
     if spec.name == "debug" {
         let is = |name: &[u8]| words.get(1).is_some_and(|word| word.eq_ignore_ascii_case(name));

@@ -1,4 +1,5 @@
-//! Converts what a script returns to its reply (redis.io, "Redis Lua API reference", type conversion). The other direction is in `lua_calls.rs`.
+//! Converts what a script returns to its reply (redis.io, "Redis Lua API reference", type conversion). The
+//! other direction is in `lua_calls.rs`.
 
 use mlua::{Table, Value};
 
@@ -23,8 +24,8 @@ struct Limits<'r> {
 /// Writes the value that a script returned. `protocol` is what the script chose with `redis.setresp`.
 ///
 /// # Errors
-/// The error that the script returned. Also when tables are nested too deeply, the reply is too long, the script has to end, or Lua has no
-/// memory left. A part of the reply may be written then.
+/// The error that the script returned. Also when tables are nested too deeply, the reply is too long, the
+/// script has to end, or Lua has no memory left. A part of the reply may be written then.
 pub fn reply(
     value: &Value,
     protocol: Protocol,
@@ -163,8 +164,8 @@ fn write_table(
     reply.end_array(start, length);
     Ok(())
 }
-/// Removes a number's fraction. NaN, and numbers that do not fit in 64 bits, become the lowest 64-bit integer, as
-/// on the processors that Redis runs on.
+/// Removes a number's fraction. NaN, and numbers that do not fit in 64 bits, become the lowest 64-bit
+/// integer, as on the processors that Redis runs on.
 pub fn truncated(number: f64) -> i64 {
     const BEYOND: f64 = 9_223_372_036_854_775_808.0;
     if (-BEYOND..BEYOND).contains(&number) { number as i64 } else { i64::MIN }

@@ -1,5 +1,6 @@
-//! A worker's Lua state. Scripts of all clients run in it, one after the other. So a script must not change what the next one finds: it
-//! sees the shared tables only through tables that it cannot change (`prelude.lua`).
+//! A worker's Lua state. Scripts of all clients run in it, one after the other. So a script must not change
+//! what the next one finds: it sees the shared tables only through tables that it cannot change
+//! (`prelude.lua`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -32,8 +33,9 @@ const COMPILED_MAX: usize = 1000;
 /// Longer scripts that come with EVAL are not found by their text.
 const KNOWN_TEXT_BYTES_MAX: usize = 16 << 10;
 
-/// Lua's compiler walks through the jumps of a long condition or loop again for each further one. These words make jumps, so a script may have no
-/// more of them than it compiles in about a second. Real scripts have a few hundred.
+/// Lua's compiler walks through the jumps of a long condition or loop again for each further one. These words
+/// make jumps, so a script may have no more of them than it compiles in about a second. Real scripts have a
+/// few hundred.
 const JUMP_WORDS: [&[u8]; 4] = [b"and", b"or", b"elseif", b"break"];
 const JUMP_WORDS_MAX: usize = 1 << 14;
 
@@ -171,7 +173,8 @@ impl Vm {
         result.map_err(|raised| raised_text(&raised, &sha.to_string(), SCRIPT)).flatten()
     }
 
-    /// Returns a function of a library. Runs the library's text first if this Lua state has not loaded it yet.
+    /// Returns a function of a library. Runs the library's text first if this Lua state has not loaded it
+    /// yet.
     ///
     /// # Errors
     /// When the library cannot be loaded or has no such function.
@@ -241,7 +244,8 @@ impl Vm {
         Ok(registered.into_inner())
     }
 
-    /// Runs a script and writes its reply. The inner error is the table that describes an error which the script raised.
+    /// Runs a script and writes its reply. The inner error is the table that describes an error which the
+    /// script raised.
     fn call(
         &self,
         functions: (KeptFunction, KeptFunction),
@@ -279,7 +283,8 @@ pub struct Registered {
 }
 
 impl Registered {
-    /// Reads the arguments of `redis.register_function`: a name and a function, or a table with named arguments.
+    /// Reads the arguments of `redis.register_function`: a name and a function, or a table with named
+    /// arguments.
     fn read(words: MultiValue) -> Result<Self, &'static str> {
         // As everywhere in Lua, a number is accepted as a string.
         let is_text =
@@ -368,8 +373,8 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>) -> mlua::Result<Table
     let refuse = |text: &str| Error::external(Refused(text.to_owned()));
     host.raw_set("version", crate::REDIS_VERSION)?;
     host.raw_set("version_number", version_number())?;
-    // Every error that a `pcall` of the script has caught passes through here. When the script must end, this raises an error
-    // again, so that no `pcall` stops it.
+    // Every error that a `pcall` of the script has caught passes through here. When the script must end, this
+    // raises an error again, so that no `pcall` stops it.
     let caught = |lua: &Lua, error| end_check::check().and_then(|()| error_for_script(lua, error, false));
     host.raw_set("error_for_script", lua.create_function(caught)?)?;
     let ended = |lua: &Lua, error| end_check::check().and_then(|()| as_raised(lua, error));

@@ -10,8 +10,9 @@ use crate::platform;
 /// Ids of clients, ascending.
 pub type Readers = SmallVec<[u64; 2]>;
 
-/// The keys are spread over this many maps. Finding any key in a single map, in order to make room, would take longer with each
-/// key that was taken from it: a map is searched from its beginning, where the empty places are.
+/// The keys are spread over this many maps. Finding any key in a single map, in order to make room, would
+/// take longer with each key that was taken from it: a map is searched from its beginning, where the empty
+/// places are.
 const GROUP_COUNT: usize = 1024;
 
 /// The table of keys.
@@ -28,8 +29,8 @@ pub struct ReadKeys {
     weight: usize,
 }
 
-/// What a key counts against `tracking-table-max-keys`: one, and one more for each KB of its name. Clients may read any number of long
-/// names, even if there are no such keys.
+/// What a key counts against `tracking-table-max-keys`: one, and one more for each KB of its name. Clients
+/// may read any number of long names, even if there are no such keys.
 fn weight_of(key: &[u8]) -> usize {
     1 + key.len() / 1024
 }
@@ -54,7 +55,8 @@ impl ReadKeys {
         xxh3_64_with_seed(key, self.seed) as usize % GROUP_COUNT
     }
 
-    /// Notes that the client has read the key. `is_tracker` says whether an earlier reader still wants to be notified.
+    /// Notes that the client has read the key. `is_tracker` says whether an earlier reader still wants to be
+    /// notified.
     pub fn add(&mut self, key: &[u8], client: u64, is_tracker: impl Fn(u64) -> bool) {
         if self.groups.is_empty() {
             self.groups.resize_with(GROUP_COUNT, HashMap::new);
@@ -70,7 +72,8 @@ impl ReadKeys {
             return;
         }
         if readers.len() == readers.capacity() {
-            // Without this, a key that never changes would collect the ids of all clients that ever connected.
+            // Without this, a key that never changes would collect the ids of all clients that ever
+            // connected.
             let before = readers.len();
             readers.retain(|reader| is_tracker(*reader));
             self.reader_count -= before - readers.len();

@@ -1,6 +1,6 @@
-//! Causes of trouble: one name for each reason why a node, a replica or a cluster is not healthy. The log, INFO, CLUSTER INFO,
-//! `holdfast status`, errors to clients and the documentation use the same names, so that a name seen in one place can be looked up in
-//! all others.
+//! Causes of trouble: one name for each reason why a node, a replica or a cluster is not healthy. The log,
+//! INFO, CLUSTER INFO, `holdfast status`, errors to clients and the documentation use the same names, so that
+//! a name seen in one place can be looked up in all others.
 
 /// Why a node, a replica or a cluster is not healthy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -11,7 +11,8 @@ pub enum Cause {
     Minority,
     /// The node's copy of the registry is older than that of the voters.
     CatchingUpWithTheGroup,
-    /// The voters do not let the node serve: it is being replaced, or has been replaced and does not know it yet.
+    /// The voters do not let the node serve: it is being replaced, or has been replaced and does not know it
+    /// yet.
     NoLease,
     /// The node's directory is a copy of that of a node that runs.
     CopyOfNode,

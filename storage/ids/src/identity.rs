@@ -57,7 +57,8 @@ id! {
 }
 
 id! {
-    /// A cluster's id, chosen at random by the node that founds the cluster. A node belongs to exactly one cluster.
+    /// A cluster's id, chosen at random by the node that founds the cluster. A node belongs to exactly one
+    /// cluster.
     ClusterId
 }
 
@@ -74,8 +75,8 @@ fn parse_hex(text: &[u8]) -> Result<[u8; 20], ParseIdError> {
 }
 
 number! {
-    /// Number of a node's start. Each start of a process on a data directory gets a higher one. The step is random: so two copies of a directory
-    /// never get the same.
+    /// Number of a node's start. Each start of a process on a data directory gets a higher one. The step is
+    /// random: so two copies of a directory never get the same.
     Incarnation
 }
 
@@ -86,12 +87,13 @@ impl Incarnation {
     }
 }
 
-/// The machine or rack that a node runs on: one failure can stop all nodes of a zone (`cluster-zone`; by default the announced
-/// address).
+/// The machine or rack that a node runs on: one failure can stop all nodes of a zone (`cluster-zone`; by
+/// default the announced address).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Zone(pub String);
 
-/// The kernel's boot id. As long as it is the same, the page cache has survived, and with it all bytes that were written.
+/// The kernel's boot id. As long as it is the same, the page cache has survived, and with it all bytes that
+/// were written.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct BootId(pub [u8; 16]);
 

@@ -34,8 +34,8 @@ macro_rules! number {
 pub(crate) use number;
 
 number! {
-    /// Byte position in a shard's log. Every member of the shard holds the same bytes, so LSNs can be compared directly as long as the
-    /// epoch histories agree. Where they may differ, compare [`LogPoint`]s.
+    /// Byte position in a shard's log. Every member of the shard holds the same bytes, so LSNs can be
+    /// compared directly as long as the epoch histories agree. Where they may differ, compare [`LogPoint`]s.
     Lsn
 }
 
@@ -52,7 +52,8 @@ impl Lsn {
 }
 
 number! {
-    /// Number of a record within its slot: 1 for the first, without gaps. 0 means that the slot has no record yet.
+    /// Number of a record within its slot: 1 for the first, without gaps. 0 means that the slot has no record
+    /// yet.
     SlotSequence
 }
 
@@ -61,7 +62,8 @@ number! {
     Epoch
 }
 
-/// The end of a log, together with the epoch of its last record. Ordered by epoch first: a longer log of an older epoch is not newer.
+/// The end of a log, together with the epoch of its last record. Ordered by epoch first: a longer log of an
+/// older epoch is not newer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct LogPoint {
     /// Epoch of the newest record below `lsn`.

@@ -49,8 +49,8 @@ impl fmt::Debug for SlotId {
     }
 }
 
-/// The part of a key that is hashed: the text between the first `{` and the first `}` after it, if it is not empty; otherwise the whole
-/// key (Redis Cluster specification, "Hash tags").
+/// The part of a key that is hashed: the text between the first `{` and the first `}` after it, if it is not
+/// empty; otherwise the whole key (Redis Cluster specification, "Hash tags").
 pub fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = first_open_brace(key) else { return key };
     let tail = &key[open + 1..];
@@ -60,8 +60,8 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// Where the first `{` is. Every command waits for this, and hardly any key has one. So it looks at eight bytes at once: without a
-/// branch for each of them, the compiler makes one comparison of all.
+/// Where the first `{` is. Every command waits for this, and hardly any key has one. So it looks at eight
+/// bytes at once: without a branch for each of them, the compiler makes one comparison of all.
 fn first_open_brace(key: &[u8]) -> Option<usize> {
     let is_open = |&byte: &u8| byte == b'{';
     let has_one = |step: &[u8; 8]| step.iter().fold(false, |found, byte| found | is_open(byte));
@@ -98,8 +98,8 @@ impl SlotRange {
     }
 }
 
-/// CRC16/XMODEM: polynomial 0x1021, initial value 0, nothing reflected. It takes eight bytes per step, because every command waits for
-/// its key's CRC.
+/// CRC16/XMODEM: polynomial 0x1021, initial value 0, nothing reflected. It takes eight bytes per step,
+/// because every command waits for its key's CRC.
 pub fn crc16(bytes: &[u8]) -> u16 {
     let (steps, rest) = bytes.as_chunks::<8>();
     let crc = steps.iter().fold(0u16, |crc, step| {

@@ -67,7 +67,8 @@ pub(super) fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Appl
     }
 }
 
-/// Changes the stream at a key; creates it when `may_create`. An empty stream is not removed, because it has counters and groups.
+/// Changes the stream at a key; creates it when `may_create`. An empty stream is not removed, because it has
+/// counters and groups.
 fn change(
     keys: &mut Keyspace,
     key: &[u8],

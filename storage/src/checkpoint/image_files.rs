@@ -11,9 +11,9 @@
 //!  +44 16 bytes zero                   +60 u32 crc32 of bytes 0..60
 //! ```
 //!
-//! A file gets its final name only after it was synced and the log was durable and committed as far as its images
-//! reach. So a crash cannot leave a partly written file under a final name, and whatever cannot be read there is
-//! damage.
+//! A file gets its final name only after it was synced and the log was durable and committed as far as its
+//! images reach. So a crash cannot leave a partly written file under a final name, and whatever cannot be
+//! read there is damage.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -45,8 +45,8 @@ const SUFFIX: &str = ".img";
 const SUFFIX_NEW: &str = ".img.new";
 /// Bytes that are collected before they are written.
 const WRITE_SIZE: usize = 64 << 10;
-/// The most bytes that are written before a sync. So the disk gets a file in portions, and syncs of the log never wait
-/// behind a long queue.
+/// The most bytes that are written before a sync. So the disk gets a file in portions, and syncs of the log
+/// never wait behind a long queue.
 const SYNC_SIZE: u64 = 4 << 20;
 
 /// Why an image file cannot be written or read. The error says which file, where in it, and what is wrong.
@@ -142,7 +142,8 @@ pub fn path_of(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{number:012}{SUFFIX}"))
 }
 
-/// The finished files of a directory: their lengths by number. With `remove_unfinished`, files that a crash left unfinished are removed.
+/// The finished files of a directory: their lengths by number. With `remove_unfinished`, files that a crash
+/// left unfinished are removed.
 ///
 /// # Errors
 /// When the directory or a file cannot be read, or an unfinished file cannot be removed.
@@ -164,7 +165,8 @@ pub fn list(directory: &Path, remove_unfinished: bool) -> Result<BTreeMap<u64, u
     Ok(found)
 }
 
-/// A file that is being written, from front to back. It is removed when it is dropped before [`Self::publish`].
+/// A file that is being written, from front to back. It is removed when it is dropped before
+/// [`Self::publish`].
 #[derive(Debug)]
 pub struct ImageFileWriter {
     directory: PathBuf,
@@ -193,7 +195,8 @@ impl ImageFileWriter {
         header[NODE].copy_from_slice(&node.0);
         let crc = crc32fast::hash(&header[..CRC.start]);
         header[CRC].copy_from_slice(&crc.to_le_bytes());
-        // Allocated once. There is space for the image that exceeds the write size, unless that image is large.
+        // Allocated once. There is space for the image that exceeds the write size, unless that image is
+        // large.
         let mut buffer = Vec::with_capacity(WRITE_SIZE + WRITE_SIZE / 2);
         buffer.extend_from_slice(&header);
         Ok(Self {
@@ -299,7 +302,8 @@ impl ImageFileWriter {
         self.file.sync_all().map_err(io_error("sync", &self.path))
     }
 
-    /// Gives the synced file its final name, durably. The log must be durable and committed up to the highest LSN of the file's images.
+    /// Gives the synced file its final name, durably. The log must be durable and committed up to the highest
+    /// LSN of the file's images.
     ///
     /// # Errors
     /// When it cannot be renamed.
@@ -401,7 +405,8 @@ impl ImageFile {
         self.length == FILE_HEADER_SIZE
     }
 
-    /// Reads the chunk at `offset` into `chunk`, which holds exactly this chunk afterwards. The body is not verified.
+    /// Reads the chunk at `offset` into `chunk`, which holds exactly this chunk afterwards. The body is not
+    /// verified.
     ///
     /// # Errors
     /// When there is no chunk, or it is truncated.
@@ -432,10 +437,12 @@ impl ImageFile {
         Ok(header)
     }
 
-    /// Verifies the chunks of the image that `row` describes, and calls `on_chunk` with one after the other, to copy or send them.
+    /// Verifies the chunks of the image that `row` describes, and calls `on_chunk` with one after the other,
+    /// to copy or send them.
     ///
     /// # Errors
-    /// When a chunk is damaged, when the image there is not the one that the row describes, or when `on_chunk` fails.
+    /// When a chunk is damaged, when the image there is not the one that the row describes, or when
+    /// `on_chunk` fails.
     pub fn for_each_chunk<E: From<ImageFileError>>(
         &self,
         of: ImageOf,
@@ -451,7 +458,8 @@ impl ImageFile {
         Ok(())
     }
 
-    /// Reads and verifies one chunk of the image that `row` describes. Returns where the next one begins; `None` after the last.
+    /// Reads and verifies one chunk of the image that `row` describes. Returns where the next one begins;
+    /// `None` after the last.
     ///
     /// # Errors
     /// When the chunk is damaged, or when the image there is not the one that the row describes.
@@ -475,8 +483,8 @@ impl ImageFile {
         ImageFileError::Image { path: self.path.clone(), offset, of, source }
     }
 
-    /// Reads the headers of all chunks and calls `on_image` for each image, so that the manifest can be rebuilt. Bodies
-    /// are verified when the images are loaded.
+    /// Reads the headers of all chunks and calls `on_image` for each image, so that the manifest can be
+    /// rebuilt. Bodies are verified when the images are loaded.
     ///
     /// # Errors
     /// At the first damaged header, because the chunks behind it cannot be found.
@@ -608,7 +616,8 @@ mod tests {
         assert!(error.contains(&format!("{}, offset {begin}: ", path.display())), "{error}");
         let error = scan(&whole[..begin + 2000]).unwrap_err().to_string();
         assert!(error.contains(&format!("offset {begin} (slot 9): the chunk ends after")), "{error}");
-        // The last chunk of the last image is missing. The file ends at the end of a chunk, but must not be taken for complete.
+        // The last chunk of the last image is missing. The file ends at the end of a chunk, but must not be
+        // taken for complete.
         let second = ChunkHeader::decode(&whole[begin..]).unwrap().chunk_length() as usize;
         assert!(scan(&whole[..begin + second]).is_err());
         for at in 0..FILE_HEADER_SIZE as usize {

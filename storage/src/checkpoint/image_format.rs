@@ -1,9 +1,9 @@
-//! FORMAT: slot images. The same format is used for checkpoints, full copies, slot migration and backups. This module
-//! reads and writes no files; `image_files.rs` does.
+//! FORMAT: slot images. The same format is used for checkpoints, full copies, slot migration and backups.
+//! This module reads and writes no files; `image_files.rs` does.
 //!
-//! An image holds all keys of one slot as of one slot sequence. It is a stream of entries that is divided at any byte
-//! into chunks, so that writer and reader need memory only for one chunk and one entry. Every chunk names its slot and
-//! image, so a walk over image files finds all images without an index.
+//! An image holds all keys of one slot as of one slot sequence. It is a stream of entries that is divided at
+//! any byte into chunks, so that writer and reader need memory only for one chunk and one entry. Every chunk
+//! names its slot and image, so a walk over image files finds all images without an index.
 //!
 //! ```text
 //! image   = chunk(0) … chunk(n, LAST)
@@ -24,13 +24,14 @@
 //!  +96 stored body: raw length bytes of entries, lz4 block compressed when flag LZ4 is set
 //! ```
 //!
-//! * *slot sequence*, *lsn*: the image holds the effect of every record of the slot up to this sequence, and of none
-//!   above it; `lsn` is the end of the newest of them (of its group, when it was part of one). An image is used as a
-//!   checkpoint only once the log is durable and committed up to there, so that no image is ever ahead of its log.
+//! * *slot sequence*, *lsn*: the image holds the effect of every record of the slot up to this sequence, and
+//!   of none above it; `lsn` is the end of the newest of them (of its group, when it was part of one). An
+//!   image is used as a checkpoint only once the log is durable and committed up to there, so that no image
+//!   is ever ahead of its log.
 //! * The header's crc is at the same place in all versions, so that a newer version can be told from damage.
-//! * A large value is stored in parts, because its slot serves commands while the image is made. Each part is a value
-//!   of the same type, whose items are added to those of the parts before it. Other entries may stand between the
-//!   parts.
+//! * A large value is stored in parts, because its slot serves commands while the image is made. Each part is
+//!   a value of the same type, whose items are added to those of the parts before it. Other entries may stand
+//!   between the parts.
 //! * The bytes of a value are defined in `value_format.rs`; this module does not look into them.
 
 /// Builds images.
@@ -53,7 +54,8 @@ const WITHOUT_DATABASES: u8 = 2;
 pub const CHUNK_HEADER_SIZE: usize = HEADER_CRC.end;
 /// Bytes of entries that a writer puts into one chunk before it begins the next one.
 pub const CHUNK_RAW_TARGET: usize = 1 << 20;
-/// The most bytes of entries in one chunk. A header that claims more is damaged; this limits a reader's memory.
+/// The most bytes of entries in one chunk. A header that claims more is damaged; this limits a reader's
+/// memory.
 pub const CHUNK_RAW_MAX: usize = 4 << 20;
 
 const MAGIC: [u8; 4] = *b"HFSI";
@@ -285,7 +287,8 @@ impl ChunkHeader {
             raw_offset: u64::from_le_bytes(field(bytes, RAW_OFFSET)),
             body_crc: u32::from_le_bytes(field(bytes, BODY_CRC)),
         };
-        // A writer stores a chunk uncompressed when compression does not make it smaller, so the stored length cannot exceed the raw one.
+        // A writer stores a chunk uncompressed when compression does not make it smaller, so the stored
+        // length cannot exceed the raw one.
         if header.raw_length as usize > CHUNK_RAW_MAX || header.stored_length > header.raw_length {
             return Err(ImageError::Header("impossible length"));
         }

@@ -1,5 +1,5 @@
-//! Loads images: those of all slots on several threads, or the image of one slot. Every chunk is verified before its
-//! entries are used, and each image must be exactly the one that the manifest names.
+//! Loads images: those of all slots on several threads, or the image of one slot. Every chunk is verified
+//! before its entries are used, and each image must be exactly the one that the manifest names.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -11,7 +11,8 @@ use crate::checkpoint::manifest::Manifest;
 use crate::node_state::{ImageOf, ImageRow};
 use crate::platform::threads;
 
-/// Receives the loaded images. The calls for one slot come from one thread, in order; different slots may be loaded by different threads.
+/// Receives the loaded images. The calls for one slot come from one thread, in order; different slots may be
+/// loaded by different threads.
 pub trait ImageVisitor: Sync {
     /// The slot's image begins. It has `keys` keys. All that was loaded for the slot before is void.
     fn on_image(&self, stamp: &ImageStamp, keys: u64);

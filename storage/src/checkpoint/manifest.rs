@@ -1,9 +1,9 @@
-//! The manifest: which image of each slot is the newest, and where it is. It is kept in memory and, durably, in the
-//! node's small state. When that state is stale, broken or missing, the manifest is rebuilt from the image files, which
-//! describe themselves.
+//! The manifest: which image of each slot is the newest, and where it is. It is kept in memory and, durably,
+//! in the node's small state. When that state is stale, broken or missing, the manifest is rebuilt from the
+//! image files, which describe themselves.
 //!
-//! Every change of the manifest comes with a new image file, and a file is removed only after a later change. So a
-//! start can decide by this table:
+//! Every change of the manifest comes with a new image file, and a file is removed only after a later change.
+//! So a start can decide by this table:
 //!
 //! | small state | image files | meaning and action |
 //! |---|---|---|
@@ -16,9 +16,10 @@
 //! In rows D and E a node whose shard has other members starts without its images and copies everything
 //! ([`Manifest::open_unusable`]), unless there is no image file at all.
 //!
-//! A state that fails while the node runs (full disk, failed sync) is also set aside, at the next change, and written
-//! anew from memory, because sled does not recover from an error by itself. How much of the log the images cover is
-//! noted in the directory's header and not in the state, so the state is never the only copy of anything important.
+//! A state that fails while the node runs (full disk, failed sync) is also set aside, at the next change, and
+//! written anew from memory, because sled does not recover from an error by itself. How much of the log the
+//! images cover is noted in the directory's header and not in the state, so the state is never the only copy
+//! of anything important.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -59,7 +60,8 @@ pub enum ManifestError {
         /// Which image is missing.
         what: String,
     },
-    /// All image files are missing. That is not taken for a loss: a file system may not be mounted, and the node must not fill the disk below it.
+    /// All image files are missing. That is not taken for a loss: a file system may not be mounted, and the
+    /// node must not fill the disk below it.
     #[error(
         "{path} has no image files, but this node has had some; refusing to start without them. Bring the directory back (is its file system \
          mounted?); or, where another node has the data, move the node's whole directory away, start the node empty and add it as a new \
@@ -106,7 +108,8 @@ struct Current {
 }
 
 impl Manifest {
-    /// Opens the manifest of a data directory, checks it against the image files, and rebuilds it when they differ.
+    /// Opens the manifest of a data directory, checks it against the image files, and rebuilds it when they
+    /// differ.
     ///
     /// # Errors
     /// When image files are damaged or missing, or the small state fails even after it was rebuilt.
@@ -127,8 +130,8 @@ impl Manifest {
         let images_from = dir.identity().images_from;
         let mut found = image_files::list(&directory, true)?;
         remove_void(&directory, &mut found, images_from)?;
-        // A process that died before it could sync the directory may have left names that are not durable. Rows must
-        // not refer to such files.
+        // A process that died before it could sync the directory may have left names that are not durable.
+        // Rows must not refer to such files.
         files::sync_directory(&directory).map_err(image_files::io_error("sync", &directory))?;
 
         let (state, rows) = match open_state(&dir.state(), images_from)? {
@@ -171,8 +174,8 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// As [`Self::open`], for a directory whose images are all void, because the copy of which they are a part was not finished. It does
-    /// not matter whether they can be read, or are there at all.
+    /// As [`Self::open`], for a directory whose images are all void, because the copy of which they are a
+    /// part was not finished. It does not matter whether they can be read, or are there at all.
     ///
     /// # Errors
     /// When the directory cannot be changed, or the small state fails even after it was rebuilt.
@@ -188,8 +191,9 @@ impl Manifest {
         Self::open(dir)
     }
 
-    /// As [`Self::open`], for images that cannot all be read, and that a copy of a master's data will replace. Whatever is wrong with them,
-    /// nothing is changed before [`Self::void_all`]: until then, the next start finds the same.
+    /// As [`Self::open`], for images that cannot all be read, and that a copy of a master's data will
+    /// replace. Whatever is wrong with them, nothing is changed before [`Self::void_all`]: until then, the
+    /// next start finds the same.
     ///
     /// # Errors
     /// When the directory cannot be read, or the small state fails even after it was rebuilt.
@@ -270,8 +274,8 @@ impl Manifest {
         ImageFileWriter::create(&self.directory, number, self.dir.identity().node)
     }
 
-    /// Replaces rows, durably. Then removes files that no row needs any more. `newest_file` is the highest number of
-    /// the files that were published for these rows.
+    /// Replaces rows, durably. Then removes files that no row needs any more. `newest_file` is the highest
+    /// number of the files that were published for these rows.
     ///
     /// # Errors
     /// When the rows cannot be made durable. The manifest in memory is unchanged then.
@@ -281,7 +285,8 @@ impl Manifest {
     }
 
     /// As [`Self::commit`], for images that were moved from the places in `was` to those in `moved`, in file
-    /// `newest_file`. `moved` may have fewer rows than `was`. A row that has changed since then stays as it is.
+    /// `newest_file`. `moved` may have fewer rows than `was`. A row that has changed since then stays as it
+    /// is.
     ///
     /// # Errors
     /// As [`Self::commit`].
@@ -331,8 +336,8 @@ impl Manifest {
         Ok(())
     }
 
-    /// Makes all images void, durably, before a full copy, or when the node joins another shard. After a crash at any
-    /// point either all images are void or none.
+    /// Makes all images void, durably, before a full copy, or when the node joins another shard. After a
+    /// crash at any point either all images are void or none.
     ///
     /// # Errors
     /// When this cannot be made durable.
@@ -354,9 +359,9 @@ impl Manifest {
         Ok(())
     }
 
-    /// The node's small state. One that has failed (full disk, failed sync) is set aside and replaced by a new one with
-    /// the same `rows`, because sled does not recover from a failure by itself, and because it is unknown what it has
-    /// really synced.
+    /// The node's small state. One that has failed (full disk, failed sync) is set aside and replaced by a
+    /// new one with the same `rows`, because sled does not recover from a failure by itself, and because it
+    /// is unknown what it has really synced.
     fn working_state(&self, rows: &ImageRows) -> Result<Arc<NodeState>, ManifestError> {
         let mut state = self.state.lock();
         let Some(failure) = state.failure() else { return Ok(state.clone()) };
@@ -387,7 +392,8 @@ impl Manifest {
         Ok(usage)
     }
 
-    /// Removes an image file. A failure is only logged: the file costs nothing but its space, and the next start tries again.
+    /// Removes an image file. A failure is only logged: the file costs nothing but its space, and the next
+    /// start tries again.
     fn remove(&self, number: u64) {
         let path = image_files::path_of(&self.directory, number);
         if let Err(error) = files::remove_file(&path)
@@ -493,7 +499,8 @@ fn set_state_aside(dir: &DataDir) -> Result<Option<PathBuf>, ManifestError> {
     const BROKEN: &str = "state.broken";
     const BROKEN_BYTES: u64 = 64 << 20;
     let aside = dir.set_aside(&dir.state(), BROKEN)?;
-    // The state has nothing that the image files do not have, and on a full disk every attempt sets another one aside.
+    // The state has nothing that the image files do not have, and on a full disk every attempt sets another
+    // one aside.
     if let Err(error) = set_aside_limit::keep_within(&dir.set_aside_dir(), BROKEN, BROKEN_BYTES) {
         tracing::warn!(%error, "older states that were set aside could not be removed");
     }
@@ -506,7 +513,8 @@ struct CheckedRows {
     changed: BTreeSet<ImageOf>,
 }
 
-/// Checks the rows of an intact state against the existing image files, and updates them when a file is newer.
+/// Checks the rows of an intact state against the existing image files, and updates them when a file is
+/// newer.
 fn check_rows(
     known: ImageRows,
     directory: &Path,
@@ -538,7 +546,8 @@ fn check_rows(
     Ok(CheckedRows { changed: rows.rows.keys().copied().collect(), rows })
 }
 
-/// The error for missing images: with no image file left (`found`: number → length), the directory itself may be missing.
+/// The error for missing images: with no image file left (`found`: number → length), the directory itself may
+/// be missing.
 fn lost(directory: &Path, found: &BTreeMap<u64, u64>, what: String) -> ManifestError {
     match found.is_empty() {
         true => ManifestError::AllImagesLost { path: directory.to_owned() },
@@ -546,7 +555,8 @@ fn lost(directory: &Path, found: &BTreeMap<u64, u64>, what: String) -> ManifestE
     }
 }
 
-/// Describes a row whose bytes are missing in the image files (`found`: number → length); `None` when there is no such row.
+/// Describes a row whose bytes are missing in the image files (`found`: number → length); `None` when there
+/// is no such row.
 fn missing_image(rows: &ImageRows, found: &BTreeMap<u64, u64>) -> Option<String> {
     rows.rows.iter().find_map(|(of, row)| match found.get(&row.file) {
         Some(&length) if row.offset.checked_add(row.length).is_some_and(|end| end <= length) => None,
@@ -560,7 +570,8 @@ fn missing_image(rows: &ImageRows, found: &BTreeMap<u64, u64>) -> Option<String>
     })
 }
 
-/// Finds the newest image of each slot in the files of `directory` with a number from `images_from` on, without using a manifest.
+/// Finds the newest image of each slot in the files of `directory` with a number from `images_from` on,
+/// without using a manifest.
 ///
 /// # Errors
 /// When a file cannot be read completely.
@@ -571,7 +582,8 @@ pub fn scan(directory: &Path, images_from: u64) -> Result<ImageRows, ImageFileEr
         newest_file = newest_file.max(number);
         ImageFile::open(directory, number)?.scan(|stamp, row| {
             let known = newest.entry(stamp.of()).or_insert((*stamp, row));
-            // A copy that was moved to another file is as fresh as its original. The copy is in the later file, and is taken.
+            // A copy that was moved to another file is as fresh as its original. The copy is in the later
+            // file, and is taken.
             if stamp.freshness() >= known.0.freshness() {
                 *known = (*stamp, row);
             }

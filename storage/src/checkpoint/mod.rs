@@ -1,12 +1,13 @@
-//! Checkpoints: images of the slots, which allow the log below them to be removed, and the manifest that says where the
-//! images are. The order on disk is always: images synced → log durable and committed as far as they reach → manifest
-//! durable → log removed.
+//! Checkpoints: images of the slots, which allow the log below them to be removed, and the manifest that says
+//! where the images are. The order on disk is always: images synced → log durable and committed as far as
+//! they reach → manifest durable → log removed.
 
 /// FORMAT: slot images, for checkpoints, full copies, slot migration and backups.
 pub mod image_format;
 /// FORMAT: image files, which hold many images, one after the other.
 pub mod image_files;
-/// The manifest: which image of each slot is the newest, and where it is. It can be rebuilt from the image files.
+/// The manifest: which image of each slot is the newest, and where it is. It can be rebuilt from the image
+/// files.
 pub mod manifest;
 /// Loads images into the slots, on several threads.
 pub mod load;

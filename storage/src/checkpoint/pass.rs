@@ -1,15 +1,17 @@
-//! The checkpoint pass: stores an image of each dirty slot, and finds out up to where the images cover the log.
+//! The checkpoint pass: stores an image of each dirty slot, and finds out up to where the images cover the
+//! log.
 //!
-//! The order on disk, for each image file, is: written and synced → log durable and committed as far as any image in it
-//! reaches → final name → manifest durable. After the last file the covered LSN is raised, durably, in the directory's
-//! header. Only then may the caller remove the log below it.
+//! The order on disk, for each image file, is: written and synced → log durable and committed as far as any
+//! image in it reaches → final name → manifest durable. After the last file the covered LSN is raised,
+//! durably, in the directory's header. Only then may the caller remove the log below it.
 //!
-//! **What is covered.** Let H be the end of the log that was applied to the slots when the pass began. There are three
-//! kinds of slots. A slot that was clean at that moment has all its records below H in an older image. A slot that was
-//! dirty at that moment is imaged later by this pass, so the image has all its records below H. A slot that became
-//! dirty since then lacks only records at or above H. So every record below H is in an image. H becomes the covered LSN
-//! once the log is durable and committed up to H; otherwise a truncation of the log could remove records that count as
-//! covered. The covered LSN never decreases; a failed pass leaves it unchanged.
+//! **What is covered.** Let H be the end of the log that was applied to the slots when the pass began. There
+//! are three kinds of slots. A slot that was clean at that moment has all its records below H in an older
+//! image. A slot that was dirty at that moment is imaged later by this pass, so the image has all its records
+//! below H. A slot that became dirty since then lacks only records at or above H. So every record below H is
+//! in an image. H becomes the covered LSN once the log is durable and committed up to H; otherwise a
+//! truncation of the log could remove records that count as covered. The covered LSN never decreases; a
+//! failed pass leaves it unchanged.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,30 +27,34 @@ use crate::node_state::{ImageOf, ImageRow};
 use crate::platform::clock;
 use crate::platform::sabotage::{self, Switch};
 
-/// Compresses and stores the part of an unfinished image that exists so far, so that no image is in memory as a whole.
+/// Compresses and stores the part of an unfinished image that exists so far, so that no image is in memory as
+/// a whole.
 pub type StoreChunks<'s> = &'s mut dyn FnMut(&mut ImageBuilder) -> Result<(), ImageFileError>;
 
 /// Provides the images for a pass. Implemented by the owner of slots and log.
 pub trait SlotSource {
-    /// End of the log as far as it was applied to the slots: the slots have every record that ends at or below this LSN.
+    /// End of the log as far as it was applied to the slots: the slots have every record that ends at or
+    /// below this LSN.
     fn applied_lsn(&self) -> Lsn;
 
-    /// How many bytes were added to the log since it ended at `since`, and the most that may be added while a pass
-    /// runs. When the log grows faster, the pass does not give way to commands.
+    /// How many bytes were added to the log since it ended at `since`, and the most that may be added while a
+    /// pass runs. When the log grows faster, the pass does not give way to commands.
     fn log_growth(&self, _since: Lsn) -> (u64, u64) {
         (0, u64::MAX)
     }
 
-    /// The slots with records that no image covers, in the order in which they get images. Called once, after [`Self::applied_lsn`].
+    /// The slots with records that no image covers, in the order in which they get images. Called once, after
+    /// [`Self::applied_lsn`].
     fn dirty_slots(&self) -> Vec<SlotId>;
 
-    /// On a full disk: the bytes of images after which the log that they cover is released, before the pass ends.
+    /// On a full disk: the bytes of images after which the log that they cover is released, before the pass
+    /// ends.
     fn stage_bytes(&self) -> Option<u64> {
         None
     }
 
-    /// Up to where all records are in images, except for those after the end of the log when the pass began, while these slots still wait for
-    /// their images.
+    /// Up to where all records are in images, except for those after the end of the log when the pass began,
+    /// while these slots still wait for their images.
     fn covered_without(&self, _missing: &[SlotId]) -> Lsn {
         Lsn::ZERO
     }
@@ -56,10 +62,10 @@ pub trait SlotSource {
     /// Is called during the pass when every record below `covered` is in an image, durably.
     fn on_covered(&self, _covered: Lsn) {}
 
-    /// Begins the slot's image and pushes its keys as of that moment, under the slot's lock. A large slot is copied in
-    /// steps that each hold the lock for a short time, with a call of `store` between them. The stamp's LSN is the end
-    /// of the slot's newest record, or of the group to which that record belongs. The image may be begun several times;
-    /// the last one counts.
+    /// Begins the slot's image and pushes its keys as of that moment, under the slot's lock. A large slot is
+    /// copied in steps that each hold the lock for a short time, with a call of `store` between them. The
+    /// stamp's LSN is the end of the slot's newest record, or of the group to which that record belongs. The
+    /// image may be begun several times; the last one counts.
     ///
     /// # Errors
     /// When `store` fails.
@@ -103,7 +109,8 @@ impl Default for PassSettings {
     }
 }
 
-/// Why a pass ended early. The log must be kept then; the next pass begins with the slots that are still dirty.
+/// Why a pass ended early. The log must be kept then; the next pass begins with the slots that are still
+/// dirty.
 #[derive(Debug, thiserror::Error)]
 pub enum PassError {
     /// Another pass is running.
@@ -227,11 +234,12 @@ impl Checkpointer {
         &self.progress
     }
 
-    /// Stores an image of every slot that is dirty now, then rewrites files of which little is still in use. This may take long:
-    /// call it on a thread of its own.
+    /// Stores an image of every slot that is dirty now, then rewrites files of which little is still in use.
+    /// This may take long: call it on a thread of its own.
     ///
     /// # Errors
-    /// When a pass is running already, or the images, the manifest or the log cannot be made durable. No log may be removed then.
+    /// When a pass is running already, or the images, the manifest or the log cannot be made durable. No log
+    /// may be removed then.
     pub fn run(&self, source: &impl SlotSource) -> Result<PassReport, PassError> {
         if self.progress.running.swap(true, Ordering::Acquire) {
             return Err(PassError::Running);
@@ -315,7 +323,8 @@ impl Checkpointer {
         assert!(report.covered_lsn >= horizon, "the covered LSN has decreased");
         match rewrite::run(&self.manifest, self.settings.file_size) {
             Ok(files) => report.rewritten_files = files,
-            // A failure costs only disk space. All images exist, so the log below them may be removed nevertheless.
+            // A failure costs only disk space. All images exist, so the log below them may be removed
+            // nevertheless.
             Err(error) => tracing::warn!(
                 %error,
                 "image files with little in use could not be rewritten; they stay, and the next checkpoint tries again"
@@ -324,9 +333,9 @@ impl Checkpointer {
         Ok(report)
     }
 
-    /// Syncs the image file, waits until the log is safe, gives the file its final name, and makes its rows durable in
-    /// the manifest. The rows are written in portions, because writing all of them at once took so much memory and time
-    /// that clients noticed it.
+    /// Syncs the image file, waits until the log is safe, gives the file its final name, and makes its rows
+    /// durable in the manifest. The rows are written in portions, because writing all of them at once took so
+    /// much memory and time that clients noticed it.
     fn finish(
         &self,
         mut file: OpenFile,

@@ -1,4 +1,5 @@
-//! Tests of passes, rewriting and loading, with a model of the slots (maps of keys) and of the log (a list of records).
+//! Tests of passes, rewriting and loading, with a model of the slots (maps of keys) and of the log (a list of
+//! records).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -474,7 +475,8 @@ fn a_failing_disk_fails_the_pass_and_nothing_is_called_covered() {
             let manifest = scene.reopened();
             assert_eq!(scene.world.recovered(&manifest), state, "{name}");
         } else {
-            // The failed pass published a file without committing its rows. The next pass must cope with that.
+            // The failed pass published a file without committing its rows. The next pass must cope with
+            // that.
             scene.world.images = None;
         }
         assert_eq!(scene.checkpointer.run(&scene.world).unwrap().covered_lsn, Lsn(30), "{name}");

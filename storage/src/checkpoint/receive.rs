@@ -1,7 +1,9 @@
-//! Stores images from another node (a full copy, a migrated slot, a backup) in this node's image files. Each chunk is
-//! verified and stored unchanged. Images that were made durable need not be sent again when the copy is interrupted.
+//! Stores images from another node (a full copy, a migrated slot, a backup) in this node's image files. Each
+//! chunk is verified and stored unchanged. Images that were made durable need not be sent again when the copy
+//! is interrupted.
 //!
-//! Unlike a pass, this module does not check that the log covers the images: the caller starts a log behind them.
+//! Unlike a pass, this module does not check that the log covers the images: the caller starts a log behind
+//! them.
 
 use std::sync::Arc;
 
@@ -13,7 +15,8 @@ use crate::node_state::{ImageOf, ImageRow};
 /// Why an image was not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// The chunk is damaged or not the next one. What was received of its image is dropped; earlier images stay.
+    /// The chunk is damaged or not the next one. What was received of its image is dropped; earlier images
+    /// stay.
     #[error("received image{}: {source}", of.map(|of| format!(" of {of}")).unwrap_or_default())]
     Chunk {
         /// The slot of the image, when it is known.
@@ -50,17 +53,19 @@ impl ImageReceiver {
         self.file.as_ref().map_or(0, ImageFileWriter::len)
     }
 
-    /// Accepts exactly one chunk and calls `on_entry` with its entries. Returns the image's slot when this was the last
-    /// chunk of the image, else `None`.
+    /// Accepts exactly one chunk and calls `on_entry` with its entries. Returns the image's slot when this
+    /// was the last chunk of the image, else `None`.
     ///
     /// # Errors
-    /// When the chunk is not the next one of its image, or cannot be stored. The entries of this image that `on_entry` got are void then.
+    /// When the chunk is not the next one of its image, or cannot be stored. The entries of this image that
+    /// `on_entry` got are void then.
     pub fn push_chunk(
         &mut self,
         chunk: &[u8],
         on_entry: impl FnMut(&ImageStamp, Entry<'_>),
     ) -> Result<Option<ImageOf>, ReceiveError> {
-        // Created before the decoder accepts anything: an image that lacks its first chunk must not be stored.
+        // Created before the decoder accepts anything: an image that lacks its first chunk must not be
+        // stored.
         if self.file.is_none() {
             let file = self.manifest.create_file()?;
             self.complete_bytes = file.len();

@@ -1,5 +1,6 @@
-//! Frees the space of image files of which little is still in use. The images in them that are still the newest of their slots are
-//! copied together into new files, byte for byte, and the old files are removed. This runs at the end of a pass, never during one.
+//! Frees the space of image files of which little is still in use. The images in them that are still the
+//! newest of their slots are copied together into new files, byte for byte, and the old files are removed.
+//! This runs at the end of a pass, never during one.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +8,8 @@ use crate::checkpoint::image_files::ImageFile;
 use crate::checkpoint::manifest::{FileUsage, Manifest, ManifestError};
 use crate::node_state::{ImageOf, ImageRow};
 
-/// Chooses the files to rewrite: those with less than half of their bytes in use, and, when there are more than 16
-/// small ones, all files below a sixteenth of the usual size.
+/// Chooses the files to rewrite: those with less than half of their bytes in use, and, when there are more
+/// than 16 small ones, all files below a sixteenth of the usual size.
 pub fn choose(usage: &BTreeMap<u64, FileUsage>, file_size: u64) -> Vec<u64> {
     let small: Vec<u64> =
         usage.iter().filter(|(_, file)| file.length < file_size / 16).map(|(number, _)| *number).collect();
@@ -25,7 +26,8 @@ pub fn choose(usage: &BTreeMap<u64, FileUsage>, file_size: u64) -> Vec<u64> {
 /// Rewrites the files that [`choose`] selects, and returns their number.
 ///
 /// # Errors
-/// When an image is damaged (the error names file, offset and slot) or the new file cannot be made durable. The old files stay then.
+/// When an image is damaged (the error names file, offset and slot) or the new file cannot be made durable.
+/// The old files stay then.
 pub fn run(manifest: &Manifest, file_size: u64) -> Result<u64, ManifestError> {
     let chosen = choose(&manifest.usage()?, file_size);
     if chosen.is_empty() {

@@ -65,20 +65,23 @@ pub struct Identity {
     pub shard: ShardId,
     /// Number of the node's newest start.
     pub incarnation: Incarnation,
-    /// The boot of the machine in which the log was last known to have everything that the node ever acknowledged. The
-    /// first start sets it, later [`super::DataDir::mark_log_complete`]. Other starts do not change it: a process may end before its
-    /// node has caught up after a power cut, and the next start must still see that the log may lack its end.
+    /// The boot of the machine in which the log was last known to have everything that the node ever
+    /// acknowledged. The first start sets it, later [`super::DataDir::mark_log_complete`]. Other starts do
+    /// not change it: a process may end before its node has caught up after a power cut, and the next start
+    /// must still see that the log may lack its end.
     pub boot: BootId,
     /// The lowest number of a valid image file.
     pub images_from: u64,
     /// Every record of the shard's log below this LSN is in the image files.
     pub covered_lsn: Lsn,
-    /// Log and images are not the shard's complete data, because a copy from a master was begun and not finished.
+    /// Log and images are not the shard's complete data, because a copy from a master was begun and not
+    /// finished.
     pub incomplete: bool,
-    /// The cluster knows a later start of this node than these data are from, so they may lack acknowledged writes. They are kept until a copy
-    /// from a master replaces them.
+    /// The cluster knows a later start of this node than these data are from, so they may lack acknowledged
+    /// writes. They are kept until a copy from a master replaces them.
     pub outdated: bool,
-    /// The starts before this one, newest first. The last of them is the last that the cluster is known to have recorded, or an older one.
+    /// The starts before this one, newest first. The last of them is the last that the cluster is known to
+    /// have recorded, or an older one.
     pub earlier: EarlierStarts,
     /// The node has been in a metadata group. If `metadata/` is empty nevertheless, its contents are lost.
     pub in_group: bool,
@@ -88,7 +91,8 @@ pub struct Identity {
     pub imaged: u16,
 }
 
-/// The starts from which a start follows: they show the cluster that the directory is not a copy from before its node's last start.
+/// The starts from which a start follows: they show the cluster that the directory is not a copy from before
+/// its node's last start.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct EarlierStarts([Incarnation; EARLIER_STARTS]);
 

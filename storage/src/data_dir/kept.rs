@@ -1,5 +1,6 @@
-//! Sets the data of a whole directory aside, as a data directory of their own: when the node was removed from its cluster, or when a copy from
-//! a master replaces data from before the node's last start. No limit removes them. They can be read without a cluster.
+//! Sets the data of a whole directory aside, as a data directory of their own: when the node was removed from
+//! its cluster, or when a copy from a master replaces data from before the node's last start. No limit
+//! removes them. They can be read without a cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -21,7 +22,8 @@ impl DataDir {
     /// Makes a data directory in `set-aside/` that belongs to the same node. Images and log follow.
     ///
     /// # Errors
-    /// When it cannot be written, or the images are on a file system of their own, so that they cannot be moved there. Nothing is changed then.
+    /// When it cannot be written, or the images are on a file system of their own, so that they cannot be
+    /// moved there. Nothing is changed then.
     pub fn begin_kept(&self) -> Result<KeptDirectory, DataDirError> {
         let aside = self.set_aside_dir();
         let (probe, moved) = (self.images().join(PROBE), aside.join(PROBE));

@@ -16,9 +16,10 @@ use super::state::Log;
 use super::writer::Writer;
 
 impl Log {
-    /// Appends encoded records, which get the next LSNs. Returns the LSN after them. The caller must hold the lock of their slot, so
-    /// that the slot's records are in the order of its changes. The records stay in memory until they are written, and are accepted
-    /// even when the disk is full: callers must check [`Log::health`] before they change anything.
+    /// Appends encoded records, which get the next LSNs. Returns the LSN after them. The caller must hold the
+    /// lock of their slot, so that the slot's records are in the order of its changes. The records stay in
+    /// memory until they are written, and are accepted even when the disk is full: callers must check
+    /// [`Log::health`] before they change anything.
     ///
     /// # Errors
     /// When the log has failed for good.
@@ -45,8 +46,8 @@ impl Log {
     /// Writes all appended records, or at least those up to `lsn`.
     ///
     /// # Errors
-    /// `NoSpace`: what could not be written stays in memory, and is written when there is space. `Ended` and `Poisoned`: it is never
-    /// written.
+    /// `NoSpace`: what could not be written stays in memory, and is written when there is space. `Ended` and
+    /// `Poisoned`: it is never written.
     pub fn write_up_to(&self, lsn: Lsn) -> Result<(), AppendError> {
         if self.positions.written_lsn() >= lsn {
             return Ok(());
@@ -87,8 +88,8 @@ impl Log {
             drop(writer);
             return Err(self.handle_io_error("writing the log", &error));
         }
-        // This comes before the position moves: a client that gets its reply may send the next write at once, which must be accepted
-        // then.
+        // This comes before the position moves: a client that gets its reply may send the next write at once,
+        // which must be accepted then.
         self.accept_writes_if_space();
         self.positions.set_written(written);
         const KEPT_BYTES: usize = 1 << 20;
@@ -102,8 +103,9 @@ impl Log {
         Ok(())
     }
 
-    /// Writes whole groups of records to the active segment, and to new segments when it is full. No segment and no position ever ends
-    /// inside a group. After an error, the end of the active segment says how much was written.
+    /// Writes whole groups of records to the active segment, and to new segments when it is full. No segment
+    /// and no position ever ends inside a group. After an error, the end of the active segment says how much
+    /// was written.
     fn write_batch(&self, writer: &mut Writer, batch: &[u8]) -> io::Result<()> {
         let mut at = 0;
         while at < batch.len() {
@@ -135,13 +137,14 @@ impl Log {
         Ok(())
     }
 
-    /// Appends and writes whole groups of records that the master sent. They must begin exactly at the log's end. If the disk becomes
-    /// full during the write, they still count as accepted: they wait in memory, and no more records are accepted until they are
-    /// written. A replica acknowledges only the written position, which does not move before that.
+    /// Appends and writes whole groups of records that the master sent. They must begin exactly at the log's
+    /// end. If the disk becomes full during the write, they still count as accepted: they wait in memory, and
+    /// no more records are accepted until they are written. A replica acknowledges only the written position,
+    /// which does not move before that.
     ///
     /// # Errors
-    /// When the records do not continue the log, are damaged, are not whole groups or are of an older epoch, or when the disk was full
-    /// before. Nothing was accepted then. `Poisoned` when the log has failed.
+    /// When the records do not continue the log, are damaged, are not whole groups or are of an older epoch,
+    /// or when the disk was full before. Nothing was accepted then. `Poisoned` when the log has failed.
     pub fn append_from_master(&self, at: Lsn, bytes: &[u8]) -> Result<Lsn, AppendError> {
         if self.health.load(Ordering::Acquire) != GOOD {
             return Err(self.refusal());
@@ -183,7 +186,8 @@ impl Log {
         }
     }
 
-    /// Writes and syncs everything, then writes nothing more: records appended later are never acknowledged. For a node that stops.
+    /// Writes and syncs everything, then writes nothing more: records appended later are never acknowledged.
+    /// For a node that stops.
     ///
     /// # Errors
     /// When the records cannot be written or synced.

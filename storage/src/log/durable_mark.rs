@@ -1,11 +1,12 @@
-//! Decides when the durable mark is written: the position in a segment's header up to which the log is known to be durable. Every
-//! explicit sync writes it. When syncs follow each other as fast as the disk allows, it is written only once in [`MARK_PERIOD`]. The
-//! reason is that the mark is in the header block of the segment, so that the next sync has to write a second place in the file.
-//! Measured in a virtual machine (ext4, 4000 bytes and an fdatasync, over and over): 290 µs, of which 52 µs of processor time, without
-//! a mark; 420 µs and 85 µs with a mark each time.
+//! Decides when the durable mark is written: the position in a segment's header up to which the log is known
+//! to be durable. Every explicit sync writes it. When syncs follow each other as fast as the disk allows, it
+//! is written only once in [`MARK_PERIOD`]. The reason is that the mark is in the header block of the
+//! segment, so that the next sync has to write a second place in the file. Measured in a virtual machine
+//! (ext4, 4000 bytes and an fdatasync, over and over): 290 µs, of which 52 µs of processor time, without a
+//! mark; 420 µs and 85 µs with a mark each time.
 //!
-//! So the records that were made durable last may lie above the mark for that long. If they are damaged and the machine loses its power at the
-//! same moment, the damage is taken for a torn tail.
+//! So the records that were made durable last may lie above the mark for that long. If they are damaged and
+//! the machine loses its power at the same moment, the damage is taken for a torn tail.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -18,12 +19,13 @@ use super::format::Mark;
 use super::state::Log;
 use crate::platform::clock;
 
-/// Time between two marks while syncs follow each other. Also the time from a sync to its mark when no other sync follows.
+/// Time between two marks while syncs follow each other. Also the time from a sync to its mark when no other
+/// sync follows.
 pub(super) const MARK_PERIOD: Duration = Duration::from_millis(10);
 
 impl Log {
-    /// Writes the durable mark into the active segment, or into the full one before it while the active one is not durable itself. The
-    /// next sync makes the mark durable.
+    /// Writes the durable mark into the active segment, or into the full one before it while the active one
+    /// is not durable itself. The next sync makes the mark durable.
     pub(super) fn write_mark(&self, durable: Lsn) -> io::Result<()> {
         let mut writer = self.writer.lock();
         writer.mark = Mark { counter: writer.mark.counter + 1, durable_lsn: durable, boot: self.boot };

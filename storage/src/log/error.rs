@@ -1,4 +1,5 @@
-//! Errors of the log, one type per operation. They say where the problem is, what state is left, and what to do.
+//! Errors of the log, one type per operation. They say where the problem is, what state is left, and what to
+//! do.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,11 +14,11 @@ pub enum LogHealth {
     /// It accepts records.
     #[default]
     Good,
-    /// The disk is full. Records accepted before wait in memory, and are written when there is space again. No new records are accepted
-    /// until then.
+    /// The disk is full. Records accepted before wait in memory, and are written when there is space again.
+    /// No new records are accepted until then.
     NoSpace,
-    /// A write or an fsync has failed, for the given reason. Nothing is acknowledged any more until a restart, which recovers what is
-    /// on the disk.
+    /// A write or an fsync has failed, for the given reason. Nothing is acknowledged any more until a
+    /// restart, which recovers what is on the disk.
     Poisoned(String),
 }
 
@@ -128,7 +129,8 @@ pub enum OpenError {
         slot: String,
         /// What is wrong.
         what: String,
-        /// The durable mark or, in the boot in which the log was written, the end of its last sound record: everything below was written.
+        /// The durable mark or, in the boot in which the log was written, the end of its last sound record:
+        /// everything below was written.
         durable: Lsn,
     },
     /// A segment's header is damaged, or was written by a newer version.

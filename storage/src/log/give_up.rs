@@ -1,9 +1,10 @@
-//! Gives up the beginning of a log, because something in it is damaged or missing and slot images hold all of it (row J of
-//! `recovery/rows.rs`). Nothing is lost; but a replica that still needs records of this part copies everything.
+//! Gives up the beginning of a log, because something in it is damaged or missing and slot images hold all of
+//! it (row J of `recovery/rows.rs`). Nothing is lost; but a replica that still needs records of this part
+//! copies everything.
 //!
-//! If the damage reaches into the segment with the first record that is still needed, a new segment takes the needed records over. It begins
-//! where the images end. From the moment at which it has its name, a start goes on there, whatever is left of the older files: so it does no
-//! harm if this is interrupted.
+//! If the damage reaches into the segment with the first record that is still needed, a new segment takes the
+//! needed records over. It begins where the images end. From the moment at which it has its name, a start
+//! goes on there, whatever is left of the older files: so it does no harm if this is interrupted.
 
 use std::io;
 use std::path::Path;
@@ -18,7 +19,8 @@ use super::segment_scan::{FoundSegment, rescan};
 use super::truncate::{SET_ASIDE, unused_directory};
 use crate::platform::files;
 
-/// Sets the files aside that [`FoundLog::given_up`] names, and begins a new first segment if the first one is damaged.
+/// Sets the files aside that [`FoundLog::given_up`] names, and begins a new first segment if the first one is
+/// damaged.
 ///
 /// # Errors
 /// When the operating system reports an error. The next start then does the rest.
@@ -77,7 +79,8 @@ fn keep_replaced(found: &FoundLog, path: &Path, aside: &Path) -> io::Result<()> 
     Ok(())
 }
 
-/// Writes a segment that begins at `first_lsn` and has the first segment's records from there on. It is durable, and the file's name is `new`.
+/// Writes a segment that begins at `first_lsn` and has the first segment's records from there on. It is
+/// durable, and the file's name is `new`.
 fn write_segment(found: &FoundLog, first_lsn: Lsn, new: &Path) -> io::Result<FoundSegment> {
     let damaged = &found.segments[0];
     let history = found.history.iter().copied().filter(|&(_, start)| start < first_lsn).collect();

@@ -1,10 +1,12 @@
-//! Makes written records durable. Each log has a thread that calls fdatasync as often as `appendfsync` says, while the workers go on
-//! executing commands and writing records.
+//! Makes written records durable. Each log has a thread that calls fdatasync as often as `appendfsync` says,
+//! while the workers go on executing commands and writing records.
 //!
-//! * Under `everysec` the thread also tells the disk to begin writing early, a megabyte at a time. One fdatasync for the records of a
-//!   whole second took the processor from the worker beside it for 4 ms and more.
-//! * Under `always` the thread also writes the records that were appended during the previous sync. A write can stand still for
-//!   milliseconds while the file system commits the sync before it, and every reply has to wait for its sync anyway.
+//! * Under `everysec` the thread also tells the disk to begin writing early, a megabyte at a time. One
+//!   fdatasync for the records of a whole second took the processor from the worker beside it for 4 ms and
+//!   more.
+//! * Under `always` the thread also writes the records that were appended during the previous sync. A write
+//!   can stand still for milliseconds while the file system commits the sync before it, and every reply has
+//!   to wait for its sync anyway.
 //!
 //! In a simulated world a task replaces the thread.
 
@@ -26,15 +28,16 @@ use crate::platform::sabotage::{self, Switch};
 use crate::platform::simulation;
 use crate::platform::threads::{self, JoinHandle};
 
-/// Time between two syncs under `appendfsync everysec` and `no`. `no` syncs too: no client waits for that, and what is synced decides
-/// which node may become master after a power cut.
+/// Time between two syncs under `appendfsync everysec` and `no`. `no` syncs too: no client waits for that,
+/// and what is synced decides which node may become master after a power cut.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Time between two attempts to write to a full disk.
 const NO_SPACE_PERIOD: Duration = Duration::from_millis(200);
-/// The disk is told to begin writing when this many bytes wait for it. Each time takes some 200 µs of processor time.
+/// The disk is told to begin writing when this many bytes wait for it. Each time takes some 200 µs of
+/// processor time.
 const WRITE_OUT_BYTES: u64 = 1 << 20;
-/// The most records in bytes that are left to the log's thread. More are written by the worker, which so becomes as slow as the disk:
-/// clients that wait for no replies would fill the memory during a long sync.
+/// The most records in bytes that are left to the log's thread. More are written by the worker, which so
+/// becomes as slow as the disk: clients that wait for no replies would fill the memory during a long sync.
 pub(super) const LEFT_TO_THREAD_MAX: u64 = 16 << 20;
 
 /// Starts the log's thread, or its task in a simulated world. It ends when the log is dropped.
@@ -111,7 +114,8 @@ mod simulated {
             wait_while_disk_hangs(&log).await;
             let Some(log) = log.upgrade() else { return };
             if log.health() == LogHealth::Good && truncations != log.positions.truncations() {
-                // The log was truncated meanwhile, so the records that were to be synced may not exist any more.
+                // The log was truncated meanwhile, so the records that were to be synced may not exist any
+                // more.
                 period = Some(Duration::ZERO);
                 continue;
             }
@@ -135,7 +139,8 @@ mod simulated {
         }
     }
 
-    /// Returns up to where a sync that begins now reaches, the number of truncations so far, and how long the sync takes.
+    /// Returns up to where a sync that begins now reaches, the number of truncations so far, and how long the
+    /// sync takes.
     fn begin(log: &Log) -> (Lsn, u64, Duration) {
         log.write_pending();
         let positions = &log.positions;
@@ -157,12 +162,13 @@ mod simulated {
 }
 
 impl Log {
-    /// Makes sure that everything appended up to `lsn` gets written, and synced as often as the policy says. Under `always` this is
-    /// left to the log's thread, so that the caller does not wait for the disk. But if replicas wait for the log, or much waits to be
-    /// written, the caller writes.
+    /// Makes sure that everything appended up to `lsn` gets written, and synced as often as the policy says.
+    /// Under `always` this is left to the log's thread, so that the caller does not wait for the disk. But if
+    /// replicas wait for the log, or much waits to be written, the caller writes.
     ///
     /// # Errors
-    /// As [`Log::write_up_to`]. When the work is left to the log's thread, only an earlier failure is reported.
+    /// As [`Log::write_up_to`]. When the work is left to the log's thread, only an earlier failure is
+    /// reported.
     pub fn submit(&self, lsn: Lsn) -> Result<(), AppendError> {
         let is_left_to_thread = self.commit.policy() == FsyncPolicy::Always
             && !self.positions.is_streamed()
@@ -179,16 +185,19 @@ impl Log {
         Ok(())
     }
 
-    /// Writes records that no worker writes. A record that a reply waits for is written by the worker that sends the reply, except
-    /// under `always`. But when the client has disconnected, no reply waits, and the record is written here, a second later at most.
+    /// Writes records that no worker writes. A record that a reply waits for is written by the worker that
+    /// sends the reply, except under `always`. But when the client has disconnected, no reply waits, and the
+    /// record is written here, a second later at most.
     fn write_pending(&self) {
         if let Err(error) = self.write_up_to(self.end().lsn) {
-            // The error has been latched and logged. Replies that wait for these records are treated as after any failed write.
+            // The error has been latched and logged. Replies that wait for these records are treated as after
+            // any failed write.
             tracing::debug!(%error, "appended records could not be written");
         }
     }
 
-    /// Makes everything written durable and writes the durable mark. Returns the LSN up to which the log is durable.
+    /// Makes everything written durable and writes the durable mark. Returns the LSN up to which the log is
+    /// durable.
     ///
     /// # Errors
     /// When the disk fails. The log accepts nothing more then.
@@ -198,8 +207,8 @@ impl Log {
         Ok(durable)
     }
 
-    /// As [`Self::sync`], but the durable mark may be written a little later. Records above `limit` may become durable, too, but count
-    /// as durable only after the next sync.
+    /// As [`Self::sync`], but the durable mark may be written a little later. Records above `limit` may
+    /// become durable, too, but count as durable only after the next sync.
     pub(super) fn sync_up_to(&self, limit: Lsn) -> Result<Lsn, AppendError> {
         let _exclusive = self.commit.exclusive.lock();
         if let LogHealth::Poisoned(reason) = self.health() {
@@ -214,7 +223,8 @@ impl Log {
         let _busy = self.syncing.begin();
         let started_us = clock::monotonic_us();
         for file in files.iter().chain([&active]) {
-            // A failed sync is never tried again: the kernel may have dropped what it could not write, and would report success.
+            // A failed sync is never tried again: the kernel may have dropped what it could not write, and
+            // would report success.
             if !sabotage::is_on(Switch::FsyncSkipped) {
                 file.sync_data().map_err(|error| self.fail_for_good("fsync of the log", &error))?;
             }
@@ -230,9 +240,10 @@ impl Log {
         Ok(target)
     }
 
-    /// Writes zeros ahead of the records under `always`, where replies wait for each sync. A sync of space that was never written takes
-    /// a third longer (measured on ext4: 260 to 306 µs instead of 200), because the file system has to make durable that the space is
-    /// in use. Many zeros are written at once, and none where a recycled segment has old records.
+    /// Writes zeros ahead of the records under `always`, where replies wait for each sync. A sync of space
+    /// that was never written takes a third longer (measured on ext4: 260 to 306 µs instead of 200), because
+    /// the file system has to make durable that the space is in use. Many zeros are written at once, and none
+    /// where a recycled segment has old records.
     fn write_ahead(&self, writer: &mut Writer) -> Result<(), AppendError> {
         const BYTES_AHEAD: u64 = 256 << 10;
         if self.commit.policy() != FsyncPolicy::Always {
@@ -240,7 +251,8 @@ impl Log {
         }
         match writer.active.write_ahead(BYTES_AHEAD) {
             Ok(()) => Ok(()),
-            // Where no space can be reserved, it may run out here first. The write of the records will report that.
+            // Where no space can be reserved, it may run out here first. The write of the records will report
+            // that.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
             Err(error) => Err(self.fail_for_good("writing ahead in the log", &error)),
         }
@@ -257,7 +269,8 @@ impl Log {
         }
     }
 
-    /// Tells the disk to begin writing the records in the active segment, so that the next sync finds less to do.
+    /// Tells the disk to begin writing the records in the active segment, so that the next sync finds less to
+    /// do.
     fn begin_write_out(&self) {
         let (file, mut range) = {
             let mut writer = self.writer.lock();

@@ -1,4 +1,5 @@
-//! Whether the log accepts records: a full disk, from which it recovers, and errors after which it accepts nothing more.
+//! Whether the log accepts records: a full disk, from which it recovers, and errors after which it accepts
+//! nothing more.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -36,8 +37,8 @@ impl Log {
         self.health.load(Ordering::Acquire) == POISONED
     }
 
-    /// Ends the state of a full disk, if there is enough space for the reserve and for more writes. A log that has failed for good
-    /// stays so.
+    /// Ends the state of a full disk, if there is enough space for the reserve and for more writes. A log
+    /// that has failed for good stays so.
     pub(super) fn accept_writes_if_space(&self) {
         if self.health.load(Ordering::Acquire) != NO_SPACE
             || !self.complete_reserve()
@@ -50,8 +51,9 @@ impl Log {
         }
     }
 
-    /// Tries again to write what a full disk refused, and gives up the reserve and spare segments for that if necessary. Returns
-    /// whether the log accepts records again. If nothing waited to be written, only the next write can show whether there is space.
+    /// Tries again to write what a full disk refused, and gives up the reserve and spare segments for that if
+    /// necessary. Returns whether the log accepts records again. If nothing waited to be written, only the
+    /// next write can show whether there is space.
     pub(super) fn retry_after_full_disk(&self) -> bool {
         let end = self.end().lsn;
         let mut is_written = self.write_up_to(end).is_ok();
@@ -71,8 +73,8 @@ impl Log {
         is_written && self.health.load(Ordering::Acquire) == GOOD
     }
 
-    /// Removes the released segments that were kept to be overwritten: a full disk can do without them first. Returns whether there
-    /// were any.
+    /// Removes the released segments that were kept to be overwritten: a full disk can do without them first.
+    /// Returns whether there were any.
     fn remove_spares(&self) -> bool {
         let spares = std::mem::take(&mut self.writer.lock().spares);
         for spare in &spares {
@@ -100,8 +102,8 @@ impl Log {
             || files::free_bytes(&self.directory).map_or(true, |free_bytes| free_bytes >= bytes)
     }
 
-    /// Takes the disk for full until it has this many free bytes: the log may not use the last of them, because a checkpoint needs them to
-    /// release log. With 0, the log decides by itself again.
+    /// Takes the disk for full until it has this many free bytes: the log may not use the last of them,
+    /// because a checkpoint needs them to release log. With 0, the log decides by itself again.
     pub(crate) fn refuse_until_free(&self, bytes: u64) {
         self.wanted_free_bytes.store(bytes, Ordering::Relaxed);
         if bytes > 0 {
@@ -109,7 +111,8 @@ impl Log {
         }
     }
 
-    /// Whether there is space for more than the next few writes. Otherwise the disk would be full and not full several times a second.
+    /// Whether there is space for more than the next few writes. Otherwise the disk would be full and not
+    /// full several times a second.
     fn has_enough_free_space(&self) -> bool {
         const BYTES: u64 = 4 << 20;
         let wanted = BYTES.min(self.segment_size()).max(self.wanted_free_bytes.load(Ordering::Relaxed));
@@ -125,7 +128,8 @@ impl Log {
         })
     }
 
-    /// Refuses writes while the reserve is not complete: without it the log could not recover from a full disk.
+    /// Refuses writes while the reserve is not complete: without it the log could not recover from a full
+    /// disk.
     pub(super) fn refuse_writes_without_reserve(&self) {
         if !self.complete_reserve() {
             self.handle_io_error("keeping space in reserve", &io::ErrorKind::StorageFull.into());
@@ -162,8 +166,8 @@ impl Log {
         }
     }
 
-    /// Frees the log's reserve of disk space, so that a checkpoint can release log on a full disk. The log may take the space again
-    /// once the returned guard is dropped.
+    /// Frees the log's reserve of disk space, so that a checkpoint can release log on a full disk. The log
+    /// may take the space again once the returned guard is dropped.
     ///
     /// # Errors
     /// When the reserve's file cannot be removed.

@@ -1,13 +1,15 @@
 //! The write-ahead log of a shard. A record goes through these steps:
 //!
-//! 1. A command encodes its record and appends it while it holds the lock of its slot ([`Log::append`]). The record gets its LSN and
-//!    goes into a buffer in memory that all workers share.
-//! 2. At the end of its turn a worker calls [`Log::submit`]. One write moves everything in the buffer to the active segment, no matter
-//!    which worker appended it. The records are *written* now.
-//! 3. The log's own thread makes written records *durable*, as often as `appendfsync` says (`group_commit.rs`).
-//! 4. Replication sends the same bytes to the replicas ([`Log::read_chunk`]), and a replica appends them unchanged
-//!    ([`Log::append_from_master`]).
-//! 5. Segments that a checkpoint covers and no replica needs are deleted or recycled ([`Log::release_below`]).
+//! 1. A command encodes its record and appends it while it holds the lock of its slot ([`Log::append`]). The
+//!    record gets its LSN and goes into a buffer in memory that all workers share.
+//! 2. At the end of its turn a worker calls [`Log::submit`]. One write moves everything in the buffer to the
+//!    active segment, no matter which worker appended it. The records are *written* now.
+//! 3. The log's own thread makes written records *durable*, as often as `appendfsync` says
+//!    (`group_commit.rs`).
+//! 4. Replication sends the same bytes to the replicas ([`Log::read_chunk`]), and a replica appends them
+//!    unchanged ([`Log::append_from_master`]).
+//! 5. Segments that a checkpoint covers and no replica needs are deleted or recycled
+//!    ([`Log::release_below`]).
 //!
 //! The modules are listed in layer order, lowest first.
 

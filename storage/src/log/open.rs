@@ -33,7 +33,8 @@ pub struct Recovery {
     pub end: Lsn,
     /// The position up to which the log was known to be durable.
     pub durable_lsn: Lsn,
-    /// The boot id in the newest durable mark. If it is the current boot's, the page cache has survived and the log is complete.
+    /// The boot id in the newest durable mark. If it is the current boot's, the page cache has survived and
+    /// the log is complete.
     pub boot: BootId,
     /// Why the tail was removed; `None` when there was no torn tail.
     pub torn: Option<String>,
@@ -41,7 +42,8 @@ pub struct Recovery {
     pub set_aside: Option<PathBuf>,
     /// The log has just been created.
     pub is_new: bool,
-    /// What was damaged or missing in a part of the log that slot images hold, and that was given up; `None` when nothing was.
+    /// What was damaged or missing in a part of the log that slot images hold, and that was given up; `None`
+    /// when nothing was.
     pub given_up: Option<String>,
 }
 
@@ -58,12 +60,14 @@ impl Log {
         }
     }
 
-    /// Opens the log of `owner` in `directory`. If the directory has no segments, a new log is created that begins at `start_if_new`.
-    /// Records at or above `from` are passed to `visitor`. A torn tail is removed, durably, before this returns.
+    /// Opens the log of `owner` in `directory`. If the directory has no segments, a new log is created that
+    /// begins at `start_if_new`. Records at or above `from` are passed to `visitor`. A torn tail is removed,
+    /// durably, before this returns.
     ///
     /// # Errors
-    /// When the log is damaged, lacks a segment, belongs to another shard or was written by a newer version, or when `visitor` returns
-    /// an error. Nothing was changed then. After an I/O error, the removal of a torn tail may have begun.
+    /// When the log is damaged, lacks a segment, belongs to another shard or was written by a newer version,
+    /// or when `visitor` returns an error. Nothing was changed then. After an I/O error, the removal of a
+    /// torn tail may have begun.
     pub fn open(
         directory: &Path,
         owner: ShardId,
@@ -75,9 +79,10 @@ impl Log {
         Self::open_with(directory, owner, config, start_if_new, from, LogPoint::default(), visitor)
     }
 
-    /// As [`Self::open`], for a log of which slot images hold everything below `covered`; its epoch is the one in which the newest image was
-    /// made. Records from there on are passed to `visitor`, perhaps twice. If older ones are damaged or missing, the log is opened without
-    /// them, and their segments are set aside. All images must have been loaded: without them, the log may be all that is left.
+    /// As [`Self::open`], for a log of which slot images hold everything below `covered`; its epoch is the
+    /// one in which the newest image was made. Records from there on are passed to `visitor`, perhaps twice.
+    /// If older ones are damaged or missing, the log is opened without them, and their segments are set
+    /// aside. All images must have been loaded: without them, the log may be all that is left.
     ///
     /// # Errors
     /// As [`Self::open`], for the log from `covered` on.
@@ -226,7 +231,8 @@ fn reopen(found: FoundSegment, segment_size: u64) -> Result<ActiveSegment, OpenE
     let mut active = rescan(&sealed, found.end_lsn).map_err(io_error)?;
     let end = active.end_offset();
     active.file.set_len(end).map_err(io_error)?;
-    // A full disk does not keep the node from starting: it serves reads, and accepts writes when there is space.
+    // A full disk does not keep the node from starting: it serves reads, and accepts writes when there is
+    // space.
     active.try_reserve_space(segment_size.max(end)).map_err(io_error)?;
     Ok(active)
 }

@@ -1,5 +1,5 @@
-//! How far the log is written, durable and committed. Any thread can read these positions, which are plain atomics. Code that waits for
-//! a position subscribes, and reads the position again when it is woken.
+//! How far the log is written, durable and committed. Any thread can read these positions, which are plain
+//! atomics. Code that waits for a position subscribes, and reads the position again when it is woken.
 
 use holdfast_ids::{CommitLimit, Lsn};
 
@@ -20,7 +20,8 @@ pub enum AckLevel {
 
 type Subscriber = Box<dyn Fn() + Send + Sync>;
 
-/// The positions of one log. The written and durable positions never go back, except in [`Positions::restart`].
+/// The positions of one log. The written and durable positions never go back, except in
+/// [`Positions::restart`].
 #[derive(Default)]
 pub struct Positions {
     written: AtomicU64,
@@ -56,8 +57,9 @@ impl Positions {
         Lsn(self.durable.load(Ordering::Acquire))
     }
 
-    /// LSN up to which every member of the in-sync set has the log. It may go back when a node joins the set that has less. Records
-    /// acknowledged before that are still safe, because all members of that time had them.
+    /// LSN up to which every member of the in-sync set has the log. It may go back when a node joins the set
+    /// that has less. Records acknowledged before that are still safe, because all members of that time had
+    /// them.
     pub fn committed_lsn(&self) -> Lsn {
         self.committed_by(&self.commit_limit.read())
     }
@@ -92,8 +94,8 @@ impl Positions {
         self.written_subscribers.write().push(Box::new(wake));
     }
 
-    /// Called when the log begins to be sent to a replica. From then on records are written as soon as possible, because the replica
-    /// waits for them.
+    /// Called when the log begins to be sent to a replica. From then on records are written as soon as
+    /// possible, because the replica waits for them.
     pub fn begin_streaming(&self) {
         self.streams.fetch_add(1, Ordering::AcqRel);
     }
@@ -109,14 +111,15 @@ impl Positions {
         self.streams.load(Ordering::Acquire) > 0
     }
 
-    /// Counts the truncations and replacements of the log since it was opened, and how often this node has ceased to be master. If the
-    /// number has changed, records that were read before may no longer be part of the log.
+    /// Counts the truncations and replacements of the log since it was opened, and how often this node has
+    /// ceased to be master. If the number has changed, records that were read before may no longer be part of
+    /// the log.
     pub fn truncations(&self) -> u64 {
         self.truncations.load(Ordering::Acquire)
     }
 
-    /// Moves the written position, and wakes the code that sends the log to replicas. It wakes no waiting replies: the worker that
-    /// wrote the records releases its own replies itself.
+    /// Moves the written position, and wakes the code that sends the log to replicas. It wakes no waiting
+    /// replies: the worker that wrote the records releases its own replies itself.
     pub(super) fn set_written(&self, lsn: Lsn) {
         self.written.fetch_max(lsn.0, Ordering::AcqRel);
         self.written_subscribers.read().iter().for_each(|wake| wake());
@@ -128,8 +131,9 @@ impl Positions {
         self.wake_all();
     }
 
-    /// Sets which records count as committed, and wakes all subscribers if that has changed. Called by replication. Returns the LSN up
-    /// to which the log was committed before: clients may have been told about records up to there, but no further.
+    /// Sets which records count as committed, and wakes all subscribers if that has changed. Called by
+    /// replication. Returns the LSN up to which the log was committed before: clients may have been told
+    /// about records up to there, but no further.
     pub fn set_commit_limit(&self, limit: CommitLimit) -> Lsn {
         let (before, until_now) = {
             let mut now = self.commit_limit.write();
@@ -143,8 +147,8 @@ impl Positions {
         until_now
     }
 
-    /// Called when this node is no longer the master, and its log may be truncated. It counts as a truncation, so that replies that
-    /// wait are never sent.
+    /// Called when this node is no longer the master, and its log may be truncated. It counts as a
+    /// truncation, so that replies that wait are never sent.
     pub fn drop_waiting_replies(&self) {
         self.truncations.fetch_add(1, Ordering::AcqRel);
         self.wake_all();
@@ -157,7 +161,8 @@ impl Positions {
 
     /// Sets all positions after the log was opened, truncated or replaced.
     pub(super) fn restart(&self, written: Lsn, durable: Lsn) {
-        // The counter comes first: a thread that sees a new position then also sees that earlier records may be gone.
+        // The counter comes first: a thread that sees a new position then also sees that earlier records may
+        // be gone.
         self.truncations.fetch_add(1, Ordering::AcqRel);
         self.written.store(written.0, Ordering::Release);
         self.durable.store(durable.0, Ordering::Release);

@@ -8,13 +8,14 @@ use super::segment::offset_of;
 use super::state::Log;
 
 impl Log {
-    /// Appends whole groups of records to `out`, from `from` on: about `max_bytes` at most, but at least one group. Appends nothing
-    /// when `from` is the end of the written log. Returns the LSN after what was read. Of a group longer than the configured group size
-    /// only the first records are read; [`Self::read_records`] reads the rest.
+    /// Appends whole groups of records to `out`, from `from` on: about `max_bytes` at most, but at least one
+    /// group. Appends nothing when `from` is the end of the written log. Returns the LSN after what was read.
+    /// Of a group longer than the configured group size only the first records are read;
+    /// [`Self::read_records`] reads the rest.
     ///
     /// # Errors
-    /// `TooOld` when the log begins after `from`, `Beyond` when it ends before `from`, `File` when the bytes cannot be read or the first
-    /// group is damaged. What stands before later damage is returned.
+    /// `TooOld` when the log begins after `from`, `Beyond` when it ends before `from`, `File` when the bytes
+    /// cannot be read or the first group is damaged. What stands before later damage is returned.
     pub fn read_chunk(&self, from: Lsn, max_bytes: usize, out: &mut Vec<u8>) -> Result<Lsn, ReadError> {
         self.read(from, max_bytes, self.group_size, out)
     }
@@ -98,8 +99,8 @@ impl Log {
             match decode_record(&out[at..], lsn) {
                 Ok(record) => at += record.bytes.len(),
                 Err(fault) => {
-                    // A record that is damaged on disk must be neither used nor sent to a replica. The records before it are sound, and a
-                    // member whose log is damaged there may need them.
+                    // A record that is damaged on disk must be neither used nor sent to a replica. The
+                    // records before it are sound, and a member whose log is damaged there may need them.
                     let sound = if is_divided { at - start } else { whole_groups(&out[start..at]) };
                     out.truncate(start + sound);
                     if sound == 0 {
@@ -113,7 +114,8 @@ impl Log {
         Ok(from.advance((out.len() - start) as u64))
     }
 
-    /// Finds out why there were no records where they should be: their segment may have been released and overwritten during the read.
+    /// Finds out why there were no records where they should be: their segment may have been released and
+    /// overwritten during the read.
     fn read_fault(&self, wanted: Lsn, fault: ReadError) -> ReadError {
         let first = self.first_lsn();
         if wanted < first { ReadError::TooOld { first, wanted } } else { fault }

@@ -1,5 +1,6 @@
-//! Reads a log offline, without changing anything. The node may be stopped or running. `holdfast wal` uses this. The records are read
-//! by [`super::recovery`]; this module deals with what a running node changes meanwhile.
+//! Reads a log offline, without changing anything. The node may be stopped or running. `holdfast wal` uses
+//! this. The records are read by [`super::recovery`]; this module deals with what a running node changes
+//! meanwhile.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +15,8 @@ use super::segment::lsn_of_name;
 use super::segment_scan::{FoundSegment, SegmentScan};
 use crate::platform::{files, machine};
 
-/// How often the segments are listed again because a running node has rotated or released some. After that it counts as an error.
+/// How often the segments are listed again because a running node has rotated or released some. After that it
+/// counts as an error.
 const LIST_TRIES_MAX: usize = 20;
 
 /// Opens the segments of a directory for reading. Their records are not read yet.
@@ -60,8 +62,8 @@ fn has_later(found: &FoundLog, directory: &Path) -> Result<bool, OpenError> {
     Ok(names.iter().filter_map(|name| lsn_of_name(name)).max() > newest)
 }
 
-/// Passes all records at or above `from` to `visitor`. Returns what was found, including where and why the log ends. On a running node,
-/// that is close to where the log ended when this call began.
+/// Passes all records at or above `from` to `visitor`. Returns what was found, including where and why the
+/// log ends. On a running node, that is close to where the log ended when this call began.
 ///
 /// # Errors
 /// When the log is damaged (the error names the place), or when the visitor returns an error.
@@ -103,13 +105,14 @@ pub trait PastDamageVisitor {
     /// When the record cannot be used. Reading stops there.
     fn record(&mut self, record: &RecordView<'_>) -> Result<(), VisitError>;
 
-    /// Called for each part that cannot be read, with the segment that it is in and the first of its bytes, up to a megabyte. There are
-    /// no bytes when the part is missing altogether.
+    /// Called for each part that cannot be read, with the segment that it is in and the first of its bytes,
+    /// up to a megabyte. There are no bytes when the part is missing altogether.
     fn lost(&mut self, lost: LostPart, segment: &FoundSegment, beginning: &[u8]);
 }
 
-/// As [`read`], but continues after damage and missing segments, and reports each of them to `lost`. Every record that `visitor` gets
-/// is sound, but records between two of them may be missing. A tail that was never known to be on disk is reported as lost, too.
+/// As [`read`], but continues after damage and missing segments, and reports each of them to `lost`. Every
+/// record that `visitor` gets is sound, but records between two of them may be missing. A tail that was never
+/// known to be on disk is reported as lost, too.
 ///
 /// # Errors
 /// When a segment's header is damaged, a file cannot be read, or the visitor returns an error.
@@ -146,8 +149,8 @@ pub(crate) fn newest_mark(segments: &[FoundSegment]) -> Lsn {
     segments.iter().map(|segment| segment.mark.durable_lsn).max().unwrap_or_default()
 }
 
-/// Passes everything that can be read in these segments to `reader`, and reports what cannot be read. Returns the LSN at which the
-/// records of the last segment end.
+/// Passes everything that can be read in these segments to `reader`, and reports what cannot be read. Returns
+/// the LSN at which the records of the last segment end.
 ///
 /// # Errors
 /// When a file cannot be read, or the reader returns an error.
@@ -212,7 +215,8 @@ pub struct SequenceGap {
     pub lsn: Lsn,
 }
 
-/// Checks that the records of each slot are numbered without gaps, starting with the first record that is read.
+/// Checks that the records of each slot are numbered without gaps, starting with the first record that is
+/// read.
 #[derive(Clone, Debug, Default)]
 pub struct SequenceCheck {
     newest: BTreeMap<SlotId, SlotSequence>,

@@ -1,5 +1,5 @@
-//! Reads a log from its files, at a start and offline, and decides where it ends. Whether bad bytes are a torn tail or damage is decided by
-//! the table at the head of `recovery/rows.rs`.
+//! Reads a log from its files, at a start and offline, and decides where it ends. Whether bad bytes are a
+//! torn tail or damage is decided by the table at the head of `recovery/rows.rs`.
 
 /// The decision between a torn tail and damage.
 mod rows;
@@ -23,7 +23,8 @@ use covered::Damage;
 pub use covered::{EPOCH_START_SIZE, GivenUp};
 use rows::{Next, OpenGroup, Place, Row};
 
-/// Receives the records of a log that is read, for example to restart a node or to check the log. It gets whole groups only, in order.
+/// Receives the records of a log that is read, for example to restart a node or to check the log. It gets
+/// whole groups only, in order.
 pub trait RecordVisitor {
     /// Called for each record.
     ///
@@ -31,12 +32,13 @@ pub trait RecordVisitor {
     /// When the record cannot be used. Reading stops there.
     fn record(&mut self, record: &RecordView<'_>) -> Result<(), VisitError>;
 
-    /// Called when no more records will come: the log has ended, something is wrong with it, or the visitor has returned an error. A
-    /// visitor that applies records some time after it gets them reports here whether that has succeeded.
+    /// Called when no more records will come: the log has ended, something is wrong with it, or the visitor
+    /// has returned an error. A visitor that applies records some time after it gets them reports here
+    /// whether that has succeeded.
     ///
     /// # Errors
-    /// When a record that the visitor has accepted cannot be used. This error takes precedence over one that was found in the log after
-    /// that record.
+    /// When a record that the visitor has accepted cannot be used. This error takes precedence over one that
+    /// was found in the log after that record.
     fn finish(&mut self) -> Result<(), RejectedRecord> {
         Ok(())
     }
@@ -70,8 +72,8 @@ pub struct FoundLog {
     pub history: EpochHistory,
     /// Why the log ends here; `None` when only unused space follows.
     pub torn: Option<String>,
-    /// LSN after the last record behind the end that the newest segment still has, sound or not (rows B, C, F). They are set aside. Equal to
-    /// `end_lsn` when there are only old bytes or none.
+    /// LSN after the last record behind the end that the newest segment still has, sound or not (rows B, C,
+    /// F). They are set aside. Equal to `end_lsn` when there are only old bytes or none.
     pub cut_end: Lsn,
     /// Sound records are among them.
     pub has_sound_records_after_end: bool,
@@ -89,11 +91,13 @@ fn io_error(path: &Path) -> impl FnOnce(std::io::Error) -> OpenError + '_ {
     move |source| OpenError::Io { path: path.to_owned(), source }
 }
 
-/// Opens all segments of a directory without reading their records. Slot images that can be read hold everything below `covered`. `boot` is
-/// the machine's present boot: everything that was written since it began can be read, whether it was synced or not.
+/// Opens all segments of a directory without reading their records. Slot images that can be read hold
+/// everything below `covered`. `boot` is the machine's present boot: everything that was written since it
+/// began can be read, whether it was synced or not.
 ///
 /// # Errors
-/// When a header is damaged (except in rows G and J), was written by a newer version, or belongs to another shard.
+/// When a header is damaged (except in rows G and J), was written by a newer version, or belongs to another
+/// shard.
 pub fn find_segments(
     directory: &Path,
     owner: Option<ShardId>,
@@ -183,9 +187,10 @@ pub fn find_segments(
     Ok(found)
 }
 
-/// Whether row G applies to this header block: it never reached the disk as a whole. Records in a new segment count as durable only
-/// after `before`, the segment before it, has been sealed durably. Marks that say so are written after that. So behind a sealed segment
-/// even a block of zeros is damage. So it is in the boot in which the segment was made.
+/// Whether row G applies to this header block: it never reached the disk as a whole. Records in a new segment
+/// count as durable only after `before`, the segment before it, has been sealed durably. Marks that say so
+/// are written after that. So behind a sealed segment even a block of zeros is damage. So it is in the boot
+/// in which the segment was made.
 pub(crate) fn is_half_made(block: &[u8], first_lsn: Lsn, before: &FoundSegment, boot: BootId) -> bool {
     let is_whole = block.len() as u64 == SEGMENT_HEADER_SIZE;
     let counts = |mark: Mark| mark.durable_lsn > first_lsn;
@@ -198,7 +203,8 @@ pub(crate) fn is_half_made(block: &[u8], first_lsn: Lsn, before: &FoundSegment, 
 /// Reads all records, passes those at or above `from` to `visitor`, and decides where the log ends.
 ///
 /// # Errors
-/// In rows D, E, H and I, and when the visitor or the operating system reports an error. In row J `visitor` may get a record twice.
+/// In rows D, E, H and I, and when the visitor or the operating system reports an error. In row J `visitor`
+/// may get a record twice.
 pub fn read_all(found: FoundLog, from: Lsn, visitor: &mut dyn RecordVisitor) -> Result<FoundLog, OpenError> {
     let places: Vec<(Lsn, PathBuf)> =
         found.segments.iter().map(|segment| (segment.header.first_lsn, segment.path.clone())).collect();
@@ -375,7 +381,8 @@ fn read_records(
     Ok(found)
 }
 
-/// Whether the log had reached the end of the slot images in this segment, so that it can go on there after damage (row J).
+/// Whether the log had reached the end of the slot images in this segment, so that it can go on there after
+/// damage (row J).
 pub(crate) fn has_reached(segment: &FoundSegment, covered: Lsn, durable: Lsn) -> bool {
     covered <= durable && segment.sealed_end.is_none_or(|sealed_end| covered <= sealed_end)
 }

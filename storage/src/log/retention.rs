@@ -9,7 +9,8 @@ pub struct LogUsers {
     pub checkpoint_lsn: Lsn,
     /// Where each running full copy began. The copy needs the log from there on.
     pub copies: Vec<Lsn>,
-    /// Bytes of log kept for full copies, counted from the end of the log. A copy that takes longer has to begin again.
+    /// Bytes of log kept for full copies, counted from the end of the log. A copy that takes longer has to
+    /// begin again.
     pub copy_bytes: u64,
     /// How far each lagging replica has got.
     pub lagging_replicas: Vec<Lsn>,
@@ -22,7 +23,8 @@ pub struct LogUsers {
 /// The lowest LSN that must be kept.
 pub fn oldest_to_keep(users: &LogUsers) -> Lsn {
     let back = |bytes: u64| Lsn(users.end_lsn.0.saturating_sub(bytes));
-    // For a lagging replica the log is kept only up to this limit. A replica that is further behind gets a full copy.
+    // For a lagging replica the log is kept only up to this limit. A replica that is further behind gets a
+    // full copy.
     let lagging_replicas = users.lagging_replicas.iter().map(|&lsn| lsn.max(back(users.retain_bytes)));
     let copies = users.copies.iter().map(|&lsn| lsn.max(back(users.copy_bytes)));
     let kept_for_replicas = copies.chain(lagging_replicas).min().unwrap_or(users.checkpoint_lsn);

@@ -1,17 +1,18 @@
 //! Switches from a full segment to the next one, without waiting for the disk while the writer lock is held.
 //!
-//! A segment must be durable, including its file name, before anything in it counts as durable. The log's thread prepares the next
-//! segment while the active one still has space. The writer then only fills in the LSN at which the segment begins, renames the file,
-//! and goes on writing. The *rotation* is unfinished until the log's thread has made the new segment durable, in these steps:
+//! A segment must be durable, including its file name, before anything in it counts as durable. The log's
+//! thread prepares the next segment while the active one still has space. The writer then only fills in the
+//! LSN at which the segment begins, renames the file, and goes on writing. The *rotation* is unfinished until
+//! the log's thread has made the new segment durable, in these steps:
 //!
-//! 1. It calls fdatasync for the full segment and the new one, and syncs the directory. From now on the new segment survives a power
-//!    cut.
-//! 2. It seals the full segment durably. From now on a missing or damaged next segment is damage, and not the result of a crash (rows G
-//!    and I of [`super::recovery`]).
+//! 1. It calls fdatasync for the full segment and the new one, and syncs the directory. From now on the new
+//!    segment survives a power cut.
+//! 2. It seals the full segment durably. From now on a missing or damaged next segment is damage, and not the
+//!    result of a crash (rows G and I of [`super::recovery`]).
 //! 3. Only then marks are written into the new segment, and the durable position moves into it.
 //!
-//! At most one rotation is unfinished. If no segment has been prepared, the writer does all of these steps itself, and waits for the
-//! disk.
+//! At most one rotation is unfinished. If no segment has been prepared, the writer does all of these steps
+//! itself, and waits for the disk.
 
 use std::io;
 use std::sync::Arc;
@@ -29,10 +30,12 @@ use crate::platform::files::{self, File};
 use crate::platform::threads;
 
 impl Log {
-    /// Ends the active segment and begins the next one, with space for a group of records of this length. An active segment that is
-    /// empty is enlarged instead: the next one would begin at the same LSN, and so have the same name.
+    /// Ends the active segment and begins the next one, with space for a group of records of this length. An
+    /// active segment that is empty is enlarged instead: the next one would begin at the same LSN, and so
+    /// have the same name.
     pub(super) fn rotate(&self, writer: &mut Writer, group_length: u64) -> io::Result<()> {
-        // On a full disk a short segment is enough for the records that wait in memory. After that a checkpoint can release log.
+        // On a full disk a short segment is enough for the records that wait in memory. After that a
+        // checkpoint can release log.
         let least = SEGMENT_HEADER_SIZE + group_length.max(SHORT_BYTES);
         let size = self.segment_size.load(Ordering::Relaxed).max(SEGMENT_HEADER_SIZE + group_length);
         if writer.active.end_lsn == writer.active.first_lsn {
@@ -82,13 +85,14 @@ impl Log {
         Ok(())
     }
 
-    /// Finishes a rotation at once: makes the active segment durable. For callers that hold the writer lock and change more than the end
-    /// of the log.
+    /// Finishes a rotation at once: makes the active segment durable. For callers that hold the writer lock
+    /// and change more than the end of the log.
     pub(super) fn finish_rotation(&self, writer: &mut Writer) -> io::Result<()> {
         if writer.rotation.is_none() {
             return Ok(());
         }
-        // Even if the kernel reports a lack of space, this is not treated as a full disk: a failed sync must never be tried again.
+        // Even if the kernel reports a lack of space, this is not treated as a full disk: a failed sync must
+        // never be tried again.
         writer.active.file.sync_all().map_err(io::Error::other)?;
         files::sync_directory(&self.directory).map_err(io::Error::other)?;
         if let Some(mut full) = writer.take_full_segment() {
@@ -107,8 +111,8 @@ impl Log {
         }
     }
 
-    /// Called after a sync whose files included `active`. If the rotation to that segment is unfinished, this makes the segment's name
-    /// durable and seals the segment before it.
+    /// Called after a sync whose files included `active`. If the rotation to that segment is unfinished, this
+    /// makes the segment's name durable and seals the segment before it.
     ///
     /// # Errors
     /// When the disk fails. The log accepts nothing more then.
@@ -140,9 +144,10 @@ impl Log {
         }
     }
 
-    /// Pauses after a piece of the work of the log's thread. Sealing half a million records takes some 30 ms of processor time, perhaps
-    /// on the processor that serves requests. When this was done in one piece, requests stood still for the system's time slices of
-    /// 4 ms. There is no pause when replies wait for the next sync.
+    /// Pauses after a piece of the work of the log's thread. Sealing half a million records takes some 30 ms
+    /// of processor time, perhaps on the processor that serves requests. When this was done in one piece,
+    /// requests stood still for the system's time slices of 4 ms. There is no pause when replies wait for the
+    /// next sync.
     pub(super) fn pause(&self) {
         const PAUSE: Duration = Duration::from_micros(300);
         if threads::are_real() && self.commit.policy() != FsyncPolicy::Always && !self.commit.syncs_at_once()
@@ -151,8 +156,9 @@ impl Log {
         }
     }
 
-    /// Prepares the next segment when it will be needed soon. If this fails, the log's thread does not try again, because every sync on
-    /// a full disk would repeat the failure. The writer then makes the segment itself when the active one is full.
+    /// Prepares the next segment when it will be needed soon. If this fails, the log's thread does not try
+    /// again, because every sync on a full disk would repeat the failure. The writer then makes the segment
+    /// itself when the active one is full.
     pub(super) fn prepare_next(&self) {
         let size = self.segment_size.load(Ordering::Relaxed);
         let (header, mark, spare) = {

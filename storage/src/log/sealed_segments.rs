@@ -22,8 +22,8 @@ impl Log {
         self.writer.lock().sealed.iter().any(|own| own.is(segment))
     }
 
-    /// Puts a repaired file, which is synced, in the place of a full segment's file. Returns `false` when the segment is no longer part
-    /// of the log.
+    /// Puts a repaired file, which is synced, in the place of a full segment's file. Returns `false` when the
+    /// segment is no longer part of the log.
     ///
     /// # Errors
     /// When the file cannot be renamed.
@@ -44,17 +44,18 @@ impl Log {
         Ok(true)
     }
 
-    /// Deletes or recycles segments that lie wholly below `horizon`, and returns their number. Writers do not wait for this.
+    /// Deletes or recycles segments that lie wholly below `horizon`, and returns their number. Writers do not
+    /// wait for this.
     ///
     /// # Errors
-    /// When a file cannot be renamed or removed; the log is intact then, and the segments before it are released. When the directory cannot
-    /// be synced; the log has failed then.
+    /// When a file cannot be renamed or removed; the log is intact then, and the segments before it are
+    /// released. When the directory cannot be synced; the log has failed then.
     pub fn release_below(&self, horizon: Lsn) -> std::io::Result<usize> {
         let _alone = self.removing.lock();
         let (mut released, mut spares, mut failure) = (0, Vec::new(), None);
         while let Some((first, is_spare)) = self.oldest_below(horizon, spares.len()) {
-            // The segment leaves the list only after its file has gone. Otherwise a file left behind would have a gap after it at the
-            // next start.
+            // The segment leaves the list only after its file has gone. Otherwise a file left behind would
+            // have a gap after it at the next start.
             let spare = is_spare.then(|| first.path.with_extension(&SPARE_SUFFIX[1..]));
             let removed = match &spare {
                 Some(spare) => files::rename(&first.path, spare),
@@ -73,14 +74,14 @@ impl Log {
         if released > 0 {
             self.sync_names()?;
         }
-        // Spares may be overwritten only after the directory is synced. Otherwise a power cut could give an overwritten file its old
-        // name back, and it would be the log's first segment again.
+        // Spares may be overwritten only after the directory is synced. Otherwise a power cut could give an
+        // overwritten file its old name back, and it would be the log's first segment again.
         self.writer.lock().spares.extend(spares);
         failure.map_or(Ok(released), Err)
     }
 
-    /// Makes the names in the log's directory durable. A failure makes the log fail for good: a later sync would report success, although
-    /// the names that this one has lost may belong to segments.
+    /// Makes the names in the log's directory durable. A failure makes the log fail for good: a later sync
+    /// would report success, although the names that this one has lost may belong to segments.
     fn sync_names(&self) -> std::io::Result<()> {
         files::sync_directory(&self.directory).inspect_err(|error| {
             let _known_to_all = self.fail_for_good("making names of segments durable", error);

@@ -39,8 +39,8 @@ static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 /// File name of a prepared segment, unless it was made from a spare.
 const PREPARED: &str = "prepared.wal.new";
 
-/// A segment that is complete except for its first LSN. Space, header block and length are durable, but the first sector of the header
-/// is all zeros. A file with such a name is deleted at the next start.
+/// A segment that is complete except for its first LSN. Space, header block and length are durable, but the
+/// first sector of the header is all zeros. A file with such a name is deleted at the next start.
 #[derive(Debug)]
 pub struct PreparedSegment {
     path: PathBuf,
@@ -148,7 +148,8 @@ pub struct ActiveSegment {
     pub file: Arc<File>,
     /// Space is reserved up to this file offset.
     pub reserved: u64,
-    /// Space up to this file offset has been written at least once. A sync of records there has no allocation to make durable.
+    /// Space up to this file offset has been written at least once. A sync of records there has no allocation
+    /// to make durable.
     pub(super) written_once: u64,
     /// Slot and file offset of each record, in the order of the log.
     index: RecordOffsets,
@@ -162,8 +163,8 @@ pub fn offset_of(lsn: Lsn, first_lsn: Lsn) -> u64 {
 }
 
 impl ActiveSegment {
-    /// Makes a segment with space for `size` bytes in total, from the file `spare` if there is one. When this returns, the segment is
-    /// durable, including its file name.
+    /// Makes a segment with space for `size` bytes in total, from the file `spare` if there is one. When this
+    /// returns, the segment is durable, including its file name.
     ///
     /// # Errors
     /// When the operating system reports an error. A half-made file is removed again if possible.
@@ -194,7 +195,8 @@ impl ActiveSegment {
         spare: Option<&Path>,
     ) -> io::Result<Self> {
         let file = match spare {
-            // The old records may stay in the file: a record is valid only at its own LSN, and these were written at others.
+            // The old records may stay in the file: a record is valid only at its own LSN, and these were
+            // written at others.
             Some(spare) => {
                 let file = files::open_read_write(spare)?;
                 file.set_len(size)?;
@@ -226,9 +228,9 @@ impl ActiveSegment {
         })
     }
 
-    /// Makes a prepared segment the active one, beginning with this header. This does not wait for the disk: neither the file name nor
-    /// the sector with the first LSN is durable yet. Until they are, no mark may be written into the segment, and nothing in it counts
-    /// as durable.
+    /// Makes a prepared segment the active one, beginning with this header. This does not wait for the disk:
+    /// neither the file name nor the sector with the first LSN is durable yet. Until they are, no mark may be
+    /// written into the segment, and nothing in it counts as durable.
     ///
     /// # Errors
     /// When the operating system reports an error. The file cannot be used then.
@@ -263,8 +265,8 @@ impl ActiveSegment {
         Ok(())
     }
 
-    /// As [`Self::reserve_space`], but a full disk is not an error. The segment then has no space after its last record until some is
-    /// reserved.
+    /// As [`Self::reserve_space`], but a full disk is not an error. The segment then has no space after its
+    /// last record until some is reserved.
     ///
     /// # Errors
     /// When the operating system reports any other error.
@@ -287,7 +289,8 @@ impl ActiveSegment {
         }
     }
 
-    /// A segment that exists already. It has no records until [`Self::note_record`] is called for each of them.
+    /// A segment that exists already. It has no records until [`Self::note_record`] is called for each of
+    /// them.
     pub fn reopened(path: PathBuf, file: Arc<File>, first_lsn: Lsn, reserved: u64) -> Self {
         Self {
             path,
@@ -301,9 +304,10 @@ impl ActiveSegment {
         }
     }
 
-    /// Writes zeros after the last record if less than `bytes / 2` of the space there has been written before. The zeros reach up to
-    /// `bytes` beyond the last record, but not beyond the reserved space. Records written there later become durable faster, because
-    /// the file system has no new allocation to record.
+    /// Writes zeros after the last record if less than `bytes / 2` of the space there has been written
+    /// before. The zeros reach up to `bytes` beyond the last record, but not beyond the reserved space.
+    /// Records written there later become durable faster, because the file system has no new allocation to
+    /// record.
     ///
     /// # Errors
     /// When the operating system reports an error. The records are unharmed.
@@ -324,8 +328,9 @@ impl ActiveSegment {
         Ok(())
     }
 
-    /// Returns the range of file offsets that the disk is to begin writing now, and remembers it. The range covers all whole pages up
-    /// to the end that were not returned before. The last page is left out, because more records go into it.
+    /// Returns the range of file offsets that the disk is to begin writing now, and remembers it. The range
+    /// covers all whole pages up to the end that were not returned before. The last page is left out, because
+    /// more records go into it.
     pub(super) fn take_for_write_out(&mut self) -> Range<u64> {
         const PAGE: u64 = 4096;
         let (from, to) = (self.writing_out, self.end_offset() / PAGE * PAGE);
@@ -335,8 +340,8 @@ impl ActiveSegment {
 
     /// Notes that a record of this slot and length has been written at the end.
     pub fn note_record(&mut self, slot: u16, length: usize) {
-        // The index cannot name offsets beyond 4 GiB. Only a group of records of more than 4 GiB reaches that far, and its records can
-        // be found by reading.
+        // The index cannot name offsets beyond 4 GiB. Only a group of records of more than 4 GiB reaches that
+        // far, and its records can be found by reading.
         if let Ok(offset) = u32::try_from(self.end_offset()) {
             self.index.push(slot, offset);
         }
@@ -356,7 +361,8 @@ impl ActiveSegment {
         self.seal_with_pauses(&mut SealBuffers::allocate(), &mut || ())
     }
 
-    /// As [`Self::seal`], but calls `pause` after each small piece of the work, which takes milliseconds in total.
+    /// As [`Self::seal`], but calls `pause` after each small piece of the work, which takes milliseconds in
+    /// total.
     ///
     /// # Errors
     /// As [`Self::seal`].
@@ -378,9 +384,9 @@ impl ActiveSegment {
     }
 }
 
-/// Makes a segment durable up to file offset `end`. Everything at or above `from` may not be durable yet, and is written once more
-/// before the sync. The reason: after a failed fsync, perhaps in an earlier process of this boot, the kernel considers the data clean,
-/// so that a sync alone would not write it.
+/// Makes a segment durable up to file offset `end`. Everything at or above `from` may not be durable yet, and
+/// is written once more before the sync. The reason: after a failed fsync, perhaps in an earlier process of
+/// this boot, the kernel considers the data clean, so that a sync alone would not write it.
 ///
 /// # Errors
 /// When the operating system reports an error.

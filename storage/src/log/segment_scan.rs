@@ -50,8 +50,8 @@ impl FoundSegment {
         offset_of(lsn, self.header.first_lsn)
     }
 
-    /// The segment's seal with its index; `None` when it has no sound one. It is read from the file each time: the indexes of a long log
-    /// together may take more memory than the node has.
+    /// The segment's seal with its index; `None` when it has no sound one. It is read from the file each
+    /// time: the indexes of a long log together may take more memory than the node has.
     ///
     /// # Errors
     /// When the file cannot be read.
@@ -136,7 +136,8 @@ impl<'s> SegmentScan<'s> {
         }
     }
 
-    /// The same, but the records end where the next segment begins, even if this one has no sound seal, or has records beyond that.
+    /// The same, but the records end where the next segment begins, even if this one has no sound seal, or
+    /// has records beyond that.
     pub(super) fn before(mut self, next: Option<Lsn>) -> Self {
         let first_lsn = self.segment.header.first_lsn;
         if let Some(next) = next.filter(|next| *next >= first_lsn) {
@@ -229,8 +230,8 @@ impl<'s> SegmentScan<'s> {
         Ok(true)
     }
 
-    /// LSN after the bad record that is next, if it looks like one that was written after a record with this header. Otherwise its bytes are
-    /// old ones, of an earlier use of the file.
+    /// LSN after the bad record that is next, if it looks like one that was written after a record with this
+    /// header. Otherwise its bytes are old ones, of an earlier use of the file.
     pub(super) fn end_of_bad_record(&self, before: Option<&RecordHeader>) -> Option<Lsn> {
         /// Workers read the clock before they append.
         const CLOCK_MS: u64 = 1000;
@@ -248,8 +249,9 @@ impl<'s> SegmentScan<'s> {
         next_sound_record(&self.buffer, offsets, lsn_at)
     }
 
-    /// Goes on after a fault: at the next sound record or, without one, at the end of what was ever written. Returns the first of the bytes
-    /// in between; `None` when only zeros follow, because nothing was written there.
+    /// Goes on after a fault: at the next sound record or, without one, at the end of what was ever written.
+    /// Returns the first of the bytes in between; `None` when only zeros follow, because nothing was written
+    /// there.
     ///
     /// # Errors
     /// When the operating system reports an error.
@@ -290,8 +292,8 @@ impl<'s> SegmentScan<'s> {
         Ok(Some(beginning))
     }
 
-    /// Goes on after a fault in a part that slot images hold: at the next sound record or, without one, where the images end. Returns the LSN
-    /// of that place, at which a new scan can begin.
+    /// Goes on after a fault in a part that slot images hold: at the next sound record or, without one, where
+    /// the images end. Returns the LSN of that place, at which a new scan can begin.
     ///
     /// # Errors
     /// When the operating system reports an error.
@@ -317,7 +319,8 @@ impl<'s> SegmentScan<'s> {
     }
 }
 
-/// LSN after the last sound record of this segment, whatever is between the records; `from` if there is none from there on.
+/// LSN after the last sound record of this segment, whatever is between the records; `from` if there is none
+/// from there on.
 pub(crate) fn end_of_sound_records(segment: &FoundSegment, from: Lsn) -> Result<Lsn, OpenError> {
     let mut scan = SegmentScan::starting_at(segment, from);
     let mut end = from;

@@ -93,8 +93,8 @@ impl std::fmt::Debug for Log {
 }
 
 impl Log {
-    /// How long the disk has been busy with the current write or sync, in ms; 0 when there is none. A disk that hangs gives no other
-    /// sign.
+    /// How long the disk has been busy with the current write or sync, in ms; 0 when there is none. A disk
+    /// that hangs gives no other sign.
     pub fn busy_ms(&self) -> u64 {
         self.writing.running_ms().max(self.syncing.running_ms())
     }
@@ -159,7 +159,8 @@ impl Log {
         self.commit.policy()
     }
 
-    /// With `true`, everything written is made durable at once, whatever `appendfsync` says, until this is called with `false`.
+    /// With `true`, everything written is made durable at once, whatever `appendfsync` says, until this is
+    /// called with `false`.
     pub fn set_sync_at_once(&self, on: bool) {
         self.commit.set_sync_at_once(on);
     }

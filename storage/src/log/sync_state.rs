@@ -1,4 +1,5 @@
-//! What the workers and the log's thread share: how often the log is synced, and the requests that wake the thread.
+//! What the workers and the log's thread share: how often the log is synced, and the requests that wake the
+//! thread.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 

@@ -31,8 +31,8 @@ pub(crate) fn config() -> LogConfig {
     }
 }
 
-/// Directories of open logs. A log that a test has dropped may live on for what its thread is doing. (When a process ends, it does
-/// not.)
+/// Directories of open logs. A log that a test has dropped may live on for what its thread is doing. (When a
+/// process ends, it does not.)
 static OPEN: Mutex<Vec<std::path::PathBuf>> = Mutex::new(Vec::new());
 
 pub(super) fn note_open(directory: &Path) {
@@ -46,7 +46,8 @@ pub(super) fn note_closed(directory: &Path) {
     }
 }
 
-/// Waits until the log in `directory` has ended. Gives up after two seconds, because some tests keep a log open on purpose.
+/// Waits until the log in `directory` has ended. Gives up after two seconds, because some tests keep a log
+/// open on purpose.
 pub(super) fn wait_until_closed(directory: &Path) {
     let deadline = crate::platform::clock::monotonic_ms() + 2000;
     while OPEN.lock().iter().any(|it| it == directory) && crate::platform::clock::monotonic_ms() < deadline {
@@ -286,7 +287,8 @@ fn a_torn_group_is_removed_as_a_whole() {
     assert_eq!(open(directory.path()).unwrap().2.len(), 3);
     let newest = newest_segment(directory.path());
     let torn = offset_of(start, Lsn::ZERO) + first_length as u64;
-    // Opening the log has made everything durable. So this uses a second log, whose mark is as after a crash before any sync.
+    // Opening the log has made everything durable. So this uses a second log, whose mark is as after a crash
+    // before any sync.
     let copy = tempfile::tempdir().unwrap();
     let (log, ..) = open(copy.path()).unwrap();
     append(&log, 1, b"alone");
@@ -338,7 +340,8 @@ fn a_spare_left_by_a_power_cut_never_brings_its_records_back() {
         let names = files::list(directory).unwrap();
         names.into_iter().filter(|name| name.ends_with(".wal")).max().unwrap()
     };
-    // The segment after the first one, with some records. The disk has it like this when the power fails before its name is synced.
+    // The segment after the first one, with some records. The disk has it like this when the power fails
+    // before its name is synced.
     let lost = tempfile::tempdir().unwrap();
     let (log, ..) = open(lost.path()).unwrap();
     let first = newest(lost.path());

@@ -1,6 +1,7 @@
-//! Wakes the log's thread when there is work for it. No wake-up is lost: the thread's next pass sees everything that a worker appended
-//! before it woke the thread. This also holds for a worker that did not wake the thread because another one had just done so.
-//! (`tests/threads` checks this in every order of steps.)
+//! Wakes the log's thread when there is work for it. No wake-up is lost: the thread's next pass sees
+//! everything that a worker appended before it woke the thread. This also holds for a worker that did not
+//! wake the thread because another one had just done so. (`tests/threads` checks this in every order of
+//! steps.)
 
 use std::time::Duration;
 
@@ -72,14 +73,15 @@ impl ThreadWaker {
     /// Wakes the thread to tell the disk to begin writing. The caller does not wait for this.
     pub(super) fn request_write_out(&self) {
         if !self.write_out.swap(true, Ordering::AcqRel) {
-            // While this holds the lock, the thread either waits, and is notified next, or has not checked the flag yet.
+            // While this holds the lock, the thread either waits, and is notified next, or has not checked
+            // the flag yet.
             drop(self.state.lock());
             self.wake.notify_one();
         }
     }
 
-    /// Sleeps until there is something to do. The next sync is due when the monotonic clock reaches `due_us`; with `None` only on
-    /// request.
+    /// Sleeps until there is something to do. The next sync is due when the monotonic clock reaches `due_us`;
+    /// with `None` only on request.
     pub(super) fn wait(&self, due_us: Option<u64>) -> Work {
         let mut state = self.state.lock();
         loop {
@@ -102,14 +104,14 @@ impl ThreadWaker {
     /// Marks the wake-up as taken up. Returns `false` when the log has been dropped.
     fn clear_request(&self, state: &mut State) -> bool {
         state.requested = false;
-        // A plain store is not enough here. A worker that found the flag set did not wake the thread; the swap makes sure that the pass
-        // that begins now sees what that worker appended.
+        // A plain store is not enough here. A worker that found the flag set did not wake the thread; the
+        // swap makes sure that the pass that begins now sees what that worker appended.
         self.signalled.swap(false, Ordering::AcqRel);
         !state.stopped
     }
 
-    /// As [`Self::wait`], for the task of a simulated world. Returns `None` while there is nothing to do, otherwise whether the log
-    /// still exists.
+    /// As [`Self::wait`], for the task of a simulated world. Returns `None` while there is nothing to do,
+    /// otherwise whether the log still exists.
     #[cfg(feature = "simulation")]
     pub(super) fn poll(&self, is_due: impl FnOnce() -> bool, task: &std::task::Waker) -> Option<bool> {
         let mut state = self.state.lock();

@@ -22,12 +22,13 @@ use crate::platform::files;
 pub const SET_ASIDE: &str = "set-aside";
 
 impl Log {
-    /// Truncates the log at `at`. The removed tail is kept as a readable log in a directory of its own, which is returned. Records that
-    /// were appended and not yet written are written first, so that the kept tail contains them. No records may be appended meanwhile.
+    /// Truncates the log at `at`. The removed tail is kept as a readable log in a directory of its own, which
+    /// is returned. Records that were appended and not yet written are written first, so that the kept tail
+    /// contains them. No records may be appended meanwhile.
     ///
     /// # Errors
-    /// `NoSpace`: there is no space to keep the tail, and nothing was changed. `Poisoned`: the log has failed, and may be truncated in
-    /// part.
+    /// `NoSpace`: there is no space to keep the tail, and nothing was changed. `Poisoned`: the log has
+    /// failed, and may be truncated in part.
     pub fn truncate_keeping_tail(&self, at: Lsn) -> Result<PathBuf, AppendError> {
         self.write_up_to(self.end().lsn)?;
         let _removing = self.removing.lock();
@@ -35,7 +36,8 @@ impl Log {
         let mut writer = self.writer.lock();
         self.finish_rotation(&mut writer)
             .map_err(|error| self.handle_io_error("making a segment durable", &error))?;
-        // A failed copy leaves the log as it was. `handle_io_error` lets it recover from a full disk; any other error is for good.
+        // A failed copy leaves the log as it was. `handle_io_error` lets it recover from a full disk; any
+        // other error is for good.
         let kept = self
             .copy_tail(&writer, at)
             .map_err(|error| self.handle_io_error("setting the log's tail aside", &error))?;
@@ -101,10 +103,12 @@ impl Log {
             previous.file.set_len(offset_of(previous.end_lsn, previous.first_lsn))?;
             previous.file.sync_all()?;
             files::remove_file(&writer.active.path)?;
-            // The removal must be durable before the log is truncated further. Otherwise a power cut could bring the removed segment
-            // back, and its durable mark would make the truncation look like damage.
+            // The removal must be durable before the log is truncated further. Otherwise a power cut could
+            // bring the removed segment back, and its durable mark would make the truncation look like
+            // damage.
             files::sync_directory(&self.directory)?;
-            // If this segment begins after `at`, too, the next iteration removes it, and its records do not matter.
+            // If this segment begins after `at`, too, the next iteration removes it, and its records do not
+            // matter.
             writer.active = rescan(&previous, at.max(previous.first_lsn).min(previous.end_lsn))?;
         }
         let active = &mut writer.active;
@@ -117,7 +121,8 @@ impl Log {
             };
             *active = rescan(&sealed, at)?;
         }
-        // The mark comes first: if a crash interrupts the truncation, the rest is a torn tail at worst, not damage.
+        // The mark comes first: if a crash interrupts the truncation, the rest is a torn tail at worst, not
+        // damage.
         let mut block = vec![0; SEGMENT_HEADER_SIZE as usize];
         writer.active.file.read_exact_at(&mut block, 0)?;
         let (_, own) = SegmentHeader::decode(&block).map_err(io::Error::other)?;
@@ -140,13 +145,13 @@ impl Log {
         Ok(())
     }
 
-    /// Discards the contents of the log and begins a new one of `owner` at `first_lsn`, with the epochs of `history`. Used for a full
-    /// copy, and when the node changes its shard. The old log, unless it is empty, is kept in a directory of its own, which is
-    /// returned.
+    /// Discards the contents of the log and begins a new one of `owner` at `first_lsn`, with the epochs of
+    /// `history`. Used for a full copy, and when the node changes its shard. The old log, unless it is empty,
+    /// is kept in a directory of its own, which is returned.
     ///
     /// # Errors
-    /// `NoSpace`: there is no space for a new log, and the old one is unchanged. `Poisoned`: the log has failed for good, now or
-    /// before.
+    /// `NoSpace`: there is no space for a new log, and the old one is unchanged. `Poisoned`: the log has
+    /// failed for good, now or before.
     pub fn reset(
         &self,
         owner: ShardId,
@@ -169,8 +174,8 @@ impl Log {
     /// Makes the first segment of a new log. On a full disk it is a short one, in the space of the reserve.
     fn prepare_first(&self, writer: &mut Writer, header: &SegmentHeader) -> io::Result<PreparedSegment> {
         self.finish_rotation(writer)?;
-        // Old bytes in an overwritten file are no records because their LSNs do not fit. In a log with another history they may fit, so
-        // no old file may be used.
+        // Old bytes in an overwritten file are no records because their LSNs do not fit. In a log with
+        // another history they may fit, so no old file may be used.
         while let Some(spare) = writer.spares.last() {
             files::remove_file(spare)?;
             writer.spares.pop();
@@ -256,11 +261,12 @@ pub(super) fn set_file_aside(directory: &Path, path: &Path) -> io::Result<()> {
     files::sync_directory(directory)
 }
 
-/// Copies the records behind the log's end, which are about to be removed, to the set-aside folder. The copy can be read like any log.
-/// Returns its path; `None` when there are no such records.
+/// Copies the records behind the log's end, which are about to be removed, to the set-aside folder. The copy
+/// can be read like any log. Returns its path; `None` when there are no such records.
 ///
 /// # Errors
-/// When sound records cannot be copied. A full disk does not prevent the start for a record that was never finished.
+/// When sound records cannot be copied. A full disk does not prevent the start for a record that was never
+/// finished.
 pub(super) fn set_tail_aside(directory: &Path, found: &FoundLog) -> io::Result<Option<PathBuf>> {
     let end = found.end_lsn;
     let Some(last) = found.segments.last().filter(|_| found.cut_end > end) else { return Ok(None) };

@@ -72,7 +72,8 @@ impl Writer {
         self.rotation.as_ref().map_or(&self.active.file, |rotation| &rotation.full.file)
     }
 
-    /// Called when the active segment has become durable. Returns the segment before it, which is to be sealed.
+    /// Called when the active segment has become durable. Returns the segment before it, which is to be
+    /// sealed.
     pub(super) fn take_full_segment(&mut self) -> Option<ActiveSegment> {
         let UnfinishedRotation { full, mark } = self.rotation.take()?;
         self.mark.counter = self.mark.counter_beside(&mark);

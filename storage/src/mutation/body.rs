@@ -6,7 +6,8 @@ use super::Mutation;
 use super::fields::Elements;
 use super::msgpack::{ARRAY_32, BIN_8, Encoder, FIX_ARRAY, FIX_ARRAY_MAX};
 
-/// The body is not an array of known mutations, though the record's CRC was right. A newer version wrote it, or there is a bug.
+/// The body is not an array of known mutations, though the record's CRC was right. A newer version wrote it,
+/// or there is a bug.
 #[derive(Debug, thiserror::Error)]
 #[error("mutation {index} of the record's body is not one this version knows: {reason}")]
 pub struct DecodeError {
@@ -16,18 +17,21 @@ pub struct DecodeError {
     pub reason: String,
 }
 
-/// Encodes the mutations of one record into its body. It is reused from record to record, so that the hot path allocates no memory.
+/// Encodes the mutations of one record into its body. It is reused from record to record, so that the hot
+/// path allocates no memory.
 #[derive(Default, Debug)]
 pub struct BodyBuilder {
-    /// `header_space` bytes for the header, then one byte for `array(count)`, then the mutations. [`Self::finish`] writes the count, and
-    /// widens it when necessary. Without mutations, the bytes are those of the last record.
+    /// `header_space` bytes for the header, then one byte for `array(count)`, then the mutations.
+    /// [`Self::finish`] writes the count, and widens it when necessary. Without mutations, the bytes are
+    /// those of the last record.
     bytes: Vec<u8>,
     header_space: usize,
     count: u32,
 }
 
 impl BodyBuilder {
-    /// A builder that leaves `header_space` free bytes in front of each body, for the record's header; see [`Self::finish_with_header_space`].
+    /// A builder that leaves `header_space` free bytes in front of each body, for the record's header; see
+    /// [`Self::finish_with_header_space`].
     pub fn with_header_space(header_space: usize) -> Self {
         Self { header_space, ..Self::default() }
     }
@@ -35,7 +39,8 @@ impl BodyBuilder {
     /// Adds a mutation.
     pub fn push(&mut self, mutation: &Mutation<'_>) {
         if self.count == 0 {
-            // Nearly always this only shortens the last record: whoever finishes this one writes all bytes in front.
+            // Nearly always this only shortens the last record: whoever finishes this one writes all bytes in
+            // front.
             self.bytes.resize(self.header_space + 1, 0);
         }
         self.count += 1;
@@ -63,7 +68,8 @@ impl BodyBuilder {
         &mut self.bytes
     }
 
-    /// Finishes the body and gives it, with the free space in front, to the caller. The next mutation begins a new body.
+    /// Finishes the body and gives it, with the free space in front, to the caller. The next mutation begins
+    /// a new body.
     pub(crate) fn take(&mut self) -> Vec<u8> {
         self.finish_with_header_space();
         self.count = 0;
@@ -81,7 +87,8 @@ impl BodyBuilder {
         self.finish_with_header_space().get(header_space..).unwrap_or_default()
     }
 
-    /// As [`Self::finish`], with the free space in front of the body, whose bytes can be any; empty when the body has no mutations.
+    /// As [`Self::finish`], with the free space in front of the body, whose bytes can be any; empty when the
+    /// body has no mutations.
     #[inline]
     pub fn finish_with_header_space(&mut self) -> &mut [u8] {
         match self.count {
@@ -111,8 +118,8 @@ impl BodyBuilder {
     }
 }
 
-/// The key of a body's first mutation, read without decoding the rest. `None` when the key is longer than 255 bytes, or
-/// the body has another form than usual.
+/// The key of a body's first mutation, read without decoding the rest. `None` when the key is longer than 255
+/// bytes, or the body has another form than usual.
 pub(crate) fn peek_key(body: &[u8]) -> Option<&[u8]> {
     match *body {
         [FIX_ARRAY..=0x9f, FIX_ARRAY..=0x9f, 0..=0x7f, BIN_8, length, ref rest @ ..] => {
@@ -125,7 +132,8 @@ pub(crate) fn peek_key(body: &[u8]) -> Option<&[u8]> {
 /// Calls `each` with the mutations of a record's body, in order; returns how many there were.
 ///
 /// # Errors
-/// When the body is not an array of known mutations; `each` was called for those before the first unknown one.
+/// When the body is not an array of known mutations; `each` was called for those before the first unknown
+/// one.
 pub fn decode_body<'a>(body: &'a [u8], each: impl FnMut(Mutation<'a>)) -> Result<usize, DecodeError> {
     let mut index = 0;
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(body);

@@ -26,7 +26,8 @@ pub enum Expiry {
     At(u64),
 }
 
-/// Why a key was deleted. The offline tool, notifications and statistics use it; the resulting state is the same.
+/// Why a key was deleted. The offline tool, notifications and statistics use it; the resulting state is the
+/// same.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DeleteReason {
     /// A command deleted it.
@@ -325,7 +326,8 @@ impl<'de> Field<'de> for Expiry {
     }
 }
 
-/// Implements [`Field`] for a type of a few words: the number that is written for each, and its name for tools.
+/// Implements [`Field`] for a type of a few words: the number that is written for each, and its name for
+/// tools.
 macro_rules! words {
     ($type:ident, $what:literal: $($variant:ident = $code:literal $word:literal),*) => {
         impl<'de> Field<'de> for $type {

@@ -1,5 +1,6 @@
-//! Writes MessagePack (msgpack.org, "Specification"): each number and length in its shortest form. Written by hand, because every write
-//! passes here, and a generic serializer would cost as much as the rest of the record together.
+//! Writes MessagePack (msgpack.org, "Specification"): each number and length in its shortest form. Written by
+//! hand, because every write passes here, and a generic serializer would cost as much as the rest of the
+//! record together.
 
 /// Marker of an array of up to [`FIX_ARRAY_MAX`] elements, without its length.
 pub(super) const FIX_ARRAY: u8 = 0x90;
@@ -29,7 +30,8 @@ impl Encoder<'_> {
         u32::try_from(length).expect("a record's length has 32 bits")
     }
 
-    /// Begins a mutation: an array of this many elements, the first of which is the opcode. Both take one byte.
+    /// Begins a mutation: an array of this many elements, the first of which is the opcode. Both take one
+    /// byte.
     #[inline]
     pub(super) fn mutation(&mut self, length: usize, opcode: u8) {
         debug_assert!(

@@ -1,6 +1,6 @@
-//! FORMAT: the rows that say where each slot's image is. The rows of 128 slots share a record, because sled takes much memory for each
-//! small record that changes. With one record for each slot, a checkpoint of all slots made the process 85 MB larger, most of it on sled's
-//! thread.
+//! FORMAT: the rows that say where each slot's image is. The rows of 128 slots share a record, because sled
+//! takes much memory for each small record that changes. With one record for each slot, a checkpoint of all
+//! slots made the process 85 MB larger, most of it on sled's thread.
 //!
 //! ```text
 //! tree "images"  key: u16 big-endian, a group's number: 128 slots one after the other, those from 128 · number on
@@ -111,7 +111,8 @@ pub(super) fn numbers(bytes: &[u8]) -> impl Iterator<Item = u64> + '_ {
 pub struct ImageRows {
     /// One row for each slot that has an image.
     pub rows: BTreeMap<ImageOf, ImageRow>,
-    /// Number of the newest image file when the rows were written. If the directory has a newer one, the rows are stale.
+    /// Number of the newest image file when the rows were written. If the directory has a newer one, the rows
+    /// are stale.
     pub newest_file: u64,
     /// How many times the rows were written.
     pub generation: u64,
@@ -143,7 +144,8 @@ impl ImageRows {
         (bytes.len() > 1).then_some(bytes)
     }
 
-    /// Adds the rows of a group's record. `None` when the record cannot be read; some of its rows may have been added then.
+    /// Adds the rows of a group's record. `None` when the record cannot be read; some of its rows may have
+    /// been added then.
     pub fn take_group(&mut self, key: &[u8], bytes: &[u8]) -> Option<()> {
         let group = u16::from_be_bytes(*<&[u8; 2]>::try_from(key).ok()?);
         let rows = bytes.strip_prefix(&[NODE_STATE_FORMAT_VERSION])?;

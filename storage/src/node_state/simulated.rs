@@ -1,5 +1,6 @@
-//! Replaces sled in a simulated world, where sled cannot have its thread. The same rows are in one file, which is
-//! replaced as a whole. As with sled, written data survive a power cut, and a file that cannot be read is an error.
+//! Replaces sled in a simulated world, where sled cannot have its thread. The same rows are in one file,
+//! which is replaced as a whole. As with sled, written data survive a power cut, and a file that cannot be
+//! read is an error.
 //!
 //! ```text
 //! rows   u32 little-endian count of entries; each: u8 tree (0 images, 1 notes)  u32 length, key  u32 length, value;

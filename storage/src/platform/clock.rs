@@ -63,8 +63,8 @@ pub fn monotonic_ms() -> u64 {
 /// The last value that [`monotonic_ns`] read, in whole seconds. Wraps around after 136 years.
 static COARSE_SECONDS: AtomicU32 = AtomicU32::new(0);
 
-/// Seconds on the monotonic clock when any thread of this process last read it. Reading this costs nothing. It is up to date wherever
-/// commands are timed, because that reads the clock.
+/// Seconds on the monotonic clock when any thread of this process last read it. Reading this costs nothing.
+/// It is up to date wherever commands are timed, because that reads the clock.
 pub fn coarse_seconds() -> u32 {
     #[cfg(feature = "simulation")]
     if let Some(world) = simulation::world() {

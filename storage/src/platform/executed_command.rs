@@ -13,6 +13,7 @@ pub struct ExecutedCommand {
     pub epoch: Epoch,
     /// The log position that must be reached before the reply is sent.
     pub lsn: Lsn,
-    /// The node was the shard's master when it executed the command. `false` for reads on a replica (READONLY).
+    /// The node was the shard's master when it executed the command. `false` for reads on a replica
+    /// (READONLY).
     pub as_master: bool,
 }

@@ -1,4 +1,5 @@
-//! Files and directories. In a simulated world, files below `/simulated/` are in memory (`simulation/disk.rs`).
+//! Files and directories. In a simulated world, files below `/simulated/` are in memory
+//! (`simulation/disk.rs`).
 
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -90,8 +91,9 @@ impl File {
         Ok(filled)
     }
 
-    /// Asks the kernel to drop these bytes from its page cache, so that the next read comes from the disk. Bytes that are not on disk
-    /// yet stay cached. This is advice only: a kernel that ignores it answers reads from the cache.
+    /// Asks the kernel to drop these bytes from its page cache, so that the next read comes from the disk.
+    /// Bytes that are not on disk yet stay cached. This is advice only: a kernel that ignores it answers
+    /// reads from the cache.
     pub fn forget_cached(&self, offset: u64, length: u64) {
         match &self.backend {
             Backend::Real(file) => {
@@ -105,11 +107,13 @@ impl File {
         }
     }
 
-    /// Makes the kernel begin to write these bytes to the disk. This does not make them durable, but leaves less work for a later
-    /// [`Self::sync_data`]. Where the kernel lacks this call, nothing happens and the later sync does all the work.
+    /// Makes the kernel begin to write these bytes to the disk. This does not make them durable, but leaves
+    /// less work for a later [`Self::sync_data`]. Where the kernel lacks this call, nothing happens and the
+    /// later sync does all the work.
     ///
     /// # Errors
-    /// When the disk reports an error. As with a failed sync, written bytes may be lost, and a later sync need not report it.
+    /// When the disk reports an error. As with a failed sync, written bytes may be lost, and a later sync
+    /// need not report it.
     pub fn begin_write_out(&self, offset: u64, length: u64) -> io::Result<()> {
         #[cfg(test)]
         faults::check(&self.path, faults::Operation::WriteOut)?;
@@ -158,8 +162,8 @@ impl File {
         }
     }
 
-    /// Reserves space for `length` bytes from `offset` on, so that writing there cannot run out of space. Existing contents stay as
-    /// they are; new space reads as zeros.
+    /// Reserves space for `length` bytes from `offset` on, so that writing there cannot run out of space.
+    /// Existing contents stay as they are; new space reads as zeros.
     ///
     /// # Errors
     /// `StorageFull` when there is not enough space, otherwise any error of the operating system.
@@ -176,7 +180,8 @@ impl File {
         }
     }
 
-    /// Takes the file's lock for this process; `false` when another process holds it. Closing the file releases the lock.
+    /// Takes the file's lock for this process; `false` when another process holds it. Closing the file
+    /// releases the lock.
     ///
     /// # Errors
     /// When the operating system reports an error.
@@ -366,7 +371,8 @@ pub fn is_directory(path: &Path) -> io::Result<bool> {
     Ok(std::fs::metadata(path)?.is_dir())
 }
 
-/// When the file was last changed, in milliseconds since 1970. In a simulated world the number only says which file is newer.
+/// When the file was last changed, in milliseconds since 1970. In a simulated world the number only says
+/// which file is newer.
 pub fn modified_ms(path: &Path) -> io::Result<u64> {
     #[cfg(feature = "simulation")]
     if let Some(disk) = disk::of(path) {

@@ -1,5 +1,6 @@
-//! Locks that are held during long work: a checkpoint, a truncation of the log, a copy. In production they are ordinary mutexes. In a
-//! simulated world such work can be suspended while it holds its lock, so a caller that needs the lock first lets that work continue.
+//! Locks that are held during long work: a checkpoint, a truncation of the log, a copy. In production they
+//! are ordinary mutexes. In a simulated world such work can be suspended while it holds its lock, so a caller
+//! that needs the lock first lets that work continue.
 
 #[cfg(not(feature = "simulation"))]
 pub use parking_lot::Mutex as LongMutex;

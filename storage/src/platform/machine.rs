@@ -7,8 +7,9 @@ use std::path::Path;
 #[cfg(feature = "simulation")]
 use super::simulation;
 
-/// The 128-bit id of the current boot of the machine, mixed with the identity of a data directory. Every boot, and so every power cut, changes it,
-/// and so does copying the directory: a copy may have been made while its files changed, and may lack their ends.
+/// The 128-bit id of the current boot of the machine, mixed with the identity of a data directory. Every
+/// boot, and so every power cut, changes it, and so does copying the directory: a copy may have been made
+/// while its files changed, and may lack their ends.
 ///
 /// # Errors
 /// When the operating system reports an error.

@@ -1,5 +1,5 @@
-//! The crate's only access to files, clocks, threads and random numbers. Nothing else in storage calls `std::fs`, `std::time` or
-//! `std::thread`, so that a simulation can replace them here.
+//! The crate's only access to files, clocks, threads and random numbers. Nothing else in storage calls
+//! `std::fs`, `std::time` or `std::thread`, so that a simulation can replace them here.
 
 /// Switches that break single safety rules, to test that the simulation notices.
 pub mod sabotage;

@@ -1,6 +1,7 @@
-//! Ends a node's process when one of its threads panics. The thread may have left memory half changed, which must not be read any more;
-//! a replica takes over. Only panics of sled are survived, because sled holds nothing but an index. Tests and simulations run many
-//! nodes in one process and keep Rust's own rule: a panic ends only its thread.
+//! Ends a node's process when one of its threads panics. The thread may have left memory half changed, which
+//! must not be read any more; a replica takes over. Only panics of sled are survived, because sled holds
+//! nothing but an index. Tests and simulations run many nodes in one process and keep Rust's own rule: a
+//! panic ends only its thread.
 
 use std::cell::Cell;
 use std::panic::PanicHookInfo;
@@ -46,8 +47,9 @@ fn end_process(info: &PanicHookInfo<'_>) -> ! {
         message = info.payload_as_str().unwrap_or_default(),
         "a thread panicked: the node stops at once, because its memory may be wrong; its log on disk is whole"
     );
-    // A core file would contain all data. While it is written, this node's connections stay open, and no replica would take over. The
-    // limit is 1, not 0, because 1 also keeps the kernel from piping the core to a program.
+    // A core file would contain all data. While it is written, this node's connections stay open, and no
+    // replica would take over. The limit is 1, not 0, because 1 also keeps the kernel from piping the core to
+    // a program.
     let limit = Rlimit { current: Some(1), ..getrlimit(Resource::Core) };
     if let Err(error) = setrlimit(Resource::Core, limit) {
         tracing::warn!(%error, "core files could not be switched off; one may be written now");

@@ -7,7 +7,8 @@ use std::io::{self, Read};
 #[cfg(feature = "simulation")]
 use super::simulation;
 
-/// Fills `bytes` with random bytes from the kernel. They are good enough for ids that must be unique worldwide.
+/// Fills `bytes` with random bytes from the kernel. They are good enough for ids that must be unique
+/// worldwide.
 ///
 /// # Errors
 /// When the kernel's random source cannot be read.

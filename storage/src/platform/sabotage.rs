@@ -1,9 +1,11 @@
-//! Sabotage: switches that each break one safety rule, to prove that the simulation's checkers notice. Without the feature
-//! `simulation`, [`is_on`] is the constant `false`, and the compiler removes all code that depends on a switch.
+//! Sabotage: switches that each break one safety rule, to prove that the simulation's checkers notice.
+//! Without the feature `simulation`, [`is_on`] is the constant `false`, and the compiler removes all code
+//! that depends on a switch.
 //!
-//! To add a switch: add a variant here that says which rule it breaks; put `if sabotage::is_on(Switch::X)` at the one place that
-//! enforces the rule; add a test that sets the switch and expects a check to fail within a stated number of seeds. A switch is set per
-//! thread, for all nodes simulated on that thread. All switches are off again when the simulated world ends.
+//! To add a switch: add a variant here that says which rule it breaks; put `if sabotage::is_on(Switch::X)` at
+//! the one place that enforces the rule; add a test that sets the switch and expects a check to fail within a
+//! stated number of seeds. A switch is set per thread, for all nodes simulated on that thread. All switches
+//! are off again when the simulated world ends.
 
 /// A rule that can be broken; each variant describes the faulty behaviour.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -33,22 +35,26 @@ pub enum Switch {
     ReadsNotGated,
     /// Replies that waited for a commit are sent although their node has become a replica.
     RepliesSentAfterDemotion,
-    /// A node continues as before when an election fences its epoch, and accepts what the master of the old epoch sends.
+    /// A node continues as before when an election fences its epoch, and accepts what the master of the old
+    /// epoch sends.
     FenceIgnored,
     /// Every start of a node counts as its first.
     IncarnationIgnored,
-    /// Slot images may contain records that are not committed, and the log is truncated although images contain records of the removed
-    /// part.
+    /// Slot images may contain records that are not committed, and the log is truncated although images
+    /// contain records of the removed part.
     TruncatedBelowImages,
-    /// A master that begins an epoch adds replicas to the in-sync set that lack records acknowledged in earlier epochs.
+    /// A master that begins an epoch adds replicas to the in-sync set that lack records acknowledged in
+    /// earlier epochs.
     EarlierEpochsForgotten,
     /// A node that discarded its log, to copy another one, counts as complete at once.
     IncompleteCopyTrusted,
     /// A blocked client gets a list element or a stream entry before the change that added it is committed.
     BlockedClientsNotGated,
-    /// Each change of a command, transaction or script is logged on its own, so that some can survive without the others.
+    /// Each change of a command, transaction or script is logged on its own, so that some can survive without
+    /// the others.
     ChangesLoggedSeparately,
-    /// A lock's token does not depend on the master's epoch, and the client gets it before the lock is committed.
+    /// A lock's token does not depend on the master's epoch, and the client gets it before the lock is
+    /// committed.
     TokensUnsafe,
     /// Messages are sent before the changes that they report are committed.
     MessagesNotGated,
@@ -70,7 +76,8 @@ pub enum Switch {
     BarrierIgnored,
     /// A checkpoint counts what was written while it ran as covered by its images.
     CoveredPastDirty,
-    /// A checkpoint leaves out slots that are coming in from another shard, and counts their records as covered.
+    /// A checkpoint leaves out slots that are coming in from another shard, and counts their records as
+    /// covered.
     CoveredPastArrival,
     /// What a node outside the metadata group is told of the registry's changes lacks one of them.
     DeltaLeftOut,
@@ -84,7 +91,8 @@ pub enum Switch {
     StaleDirectory,
     /// The parts of a partitioned sorted set count as empty when their master does not answer.
     SilentPartIsEmpty,
-    /// A process that runs on a copy of a node's directory counts as the node at once, although the node itself lives.
+    /// A process that runs on a copy of a node's directory counts as the node at once, although the node
+    /// itself lives.
     CopyTakesPlace,
     /// A master that starts again leads without comparing its log with those of the other members.
     OlderLogLeads,

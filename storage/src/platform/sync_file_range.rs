@@ -1,10 +1,11 @@
-//! Makes sled's flush durable. sled 0.34 ends a flush with `sync_file_range`. On Linux that call writes neither the
-//! file's size nor the disk's cache, so a power cut loses nearly everything that was "flushed". This module defines the
-//! same symbol in our own binary as an fdatasync, so that sled calls it instead. Nothing else in holdfast calls it. The
-//! real system call is useful to begin writing early; [`begin_write_out`] does that.
+//! Makes sled's flush durable. sled 0.34 ends a flush with `sync_file_range`. On Linux that call writes
+//! neither the file's size nor the disk's cache, so a power cut loses nearly everything that was "flushed".
+//! This module defines the same symbol in our own binary as an fdatasync, so that sled calls it instead.
+//! Nothing else in holdfast calls it. The real system call is useful to begin writing early;
+//! [`begin_write_out`] does that.
 //!
-//! The replacement works only in executables that link this crate. Therefore `node_state.rs` checks at every open, with
-//! [`count`], that sled really calls it, and refuses to go on otherwise.
+//! The replacement works only in executables that link this crate. Therefore `node_state.rs` checks at every
+//! open, with [`count`], that sled really calls it, and refuses to go on otherwise.
 
 #![expect(
     unsafe_code,
@@ -34,21 +35,21 @@ pub extern "C" fn sync_file_range(descriptor: libc::c_int, _: i64, _: i64, _: li
     result
 }
 
-/// Makes the kernel begin to write the dirty pages of a range, and returns. It does not flush the disk's cache, so
-/// nothing becomes durable.
+/// Makes the kernel begin to write the dirty pages of a range, and returns. It does not flush the disk's
+/// cache, so nothing becomes durable.
 ///
 /// # Errors
-/// The kernel's error, or `Unsupported` on platforms without this system call. The caller can ignore it, because
-/// nothing depends on the call.
+/// The kernel's error, or `Unsupported` on platforms without this system call. The caller can ignore it,
+/// because nothing depends on the call.
 pub fn begin_write_out(file: &std::fs::File, offset: u64, length: u64) -> std::io::Result<()> {
     #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
     {
         use std::os::fd::AsRawFd;
         let (offset, length) = (offset as libc::off64_t, length as libc::off64_t);
         let (call, descriptor) = (libc::SYS_sync_file_range, file.as_raw_fd());
-        // SAFETY: the system call takes numbers and a descriptor, which `file` keeps open; it touches no memory of
-        // ours. The call is worth it: an fdatasync of a second's log in one piece kept a worker on the same core from
-        // running for 4 to 14 ms.
+        // SAFETY: the system call takes numbers and a descriptor, which `file` keeps open; it touches no
+        // memory of ours. The call is worth it: an fdatasync of a second's log in one piece kept a worker on
+        // the same core from running for 4 to 14 ms.
         let result = unsafe { libc::syscall(call, descriptor, offset, length, libc::SYNC_FILE_RANGE_WRITE) };
         if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
     }

@@ -1,5 +1,6 @@
-//! Threads. A simulated world has none: all its nodes share one thread. There, [`run_in_parallel`] lets the caller do the work, [`at_most`]
-//! returns 1, starting a thread is an error, and [`sleep`] panics where it would stop all nodes.
+//! Threads. A simulated world has none: all its nodes share one thread. There, [`run_in_parallel`] lets the
+//! caller do the work, [`at_most`] returns 1, starting a thread is an error, and [`sleep`] panics where it
+//! would stop all nodes.
 
 use std::io;
 use std::thread;
@@ -7,8 +8,8 @@ use std::time::Duration;
 
 pub use std::thread::{JoinHandle, Scope, ScopedJoinHandle, scope};
 
-/// Size of a thread's stack. Scripts can nest Lua's functions in C two hundred deep. That takes 1.8 MB, and the innermost one may call a command, or
-/// look for a long pattern. Only what was used takes memory.
+/// Size of a thread's stack. Scripts can nest Lua's functions in C two hundred deep. That takes 1.8 MB, and
+/// the innermost one may call a command, or look for a long pattern. Only what was used takes memory.
 const STACK_BYTES: usize = 8 << 20;
 
 /// Whether real threads can be started; `false` in a simulated world.
@@ -61,8 +62,8 @@ pub fn spawn_scoped<'scope, T: Send + 'scope>(
     thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, work)
 }
 
-/// Runs `work` on `count` new threads with this name, or on the caller's thread when one is enough or in a simulated world. Returns
-/// when all have ended. A panic in one of them is passed on.
+/// Runs `work` on `count` new threads with this name, or on the caller's thread when one is enough or in a
+/// simulated world. Returns when all have ended. A panic in one of them is passed on.
 ///
 /// # Errors
 /// When not all threads could be started. Those that were started have finished their work.
@@ -78,8 +79,8 @@ pub fn run_in_parallel(name: &str, count: usize, work: &(impl Fn() + Sync)) -> i
     })
 }
 
-/// Lowers the priority of the calling thread, because no client waits for its work. Where the system refuses this, the thread keeps its
-/// priority.
+/// Lowers the priority of the calling thread, because no client waits for its work. Where the system refuses
+/// this, the thread keeps its priority.
 pub fn lower_priority() {
     const NICENESS: i32 = 10;
     // On Linux, niceness belongs to the thread, not to the process.
@@ -89,14 +90,16 @@ pub fn lower_priority() {
     }
 }
 
-/// Marks a point between two steps of long work (a checkpoint, a copy, a truncation). The caller must hold no lock except a
-/// [`super::locks::LongMutex`]. In a simulated world other work may run at this point; with real threads the call does nothing.
+/// Marks a point between two steps of long work (a checkpoint, a copy, a truncation). The caller must hold no
+/// lock except a [`super::locks::LongMutex`]. In a simulated world other work may run at this point; with
+/// real threads the call does nothing.
 pub fn yield_in_simulation() {
     #[cfg(feature = "simulation")]
     super::simulation::jobs::yield_now();
 }
 
-/// Whether the caller may [`sleep`]. Any real thread may; in a simulated world only a job may (`simulation/jobs.rs`).
+/// Whether the caller may [`sleep`]. Any real thread may; in a simulated world only a job may
+/// (`simulation/jobs.rs`).
 pub fn may_sleep() -> bool {
     #[cfg(feature = "simulation")]
     if super::simulation::world().is_some() {
@@ -108,7 +111,8 @@ pub fn may_sleep() -> bool {
 /// Suspends the caller for this long.
 ///
 /// # Panics
-/// In a simulated world when the caller is not a job: all nodes would stand still for ever. See [`may_sleep`].
+/// In a simulated world when the caller is not a job: all nodes would stand still for ever. See
+/// [`may_sleep`].
 pub fn sleep(time: Duration) {
     assert!(may_sleep(), "a simulated node must not sleep on the thread that all nodes share");
     #[cfg(feature = "simulation")]

@@ -7,9 +7,9 @@ use super::lzf;
 use super::unread::Bytes;
 use crate::log::ELEMENT_BYTES_MAX;
 
-/// Most bytes by which a value may be larger than its payload. Compressed strings become larger when they are read, and so
-/// do the names of a stream's fields, which the payload has once for many entries. Without a limit a payload of some
-/// megabytes could fill the memory.
+/// Most bytes by which a value may be larger than its payload. Compressed strings become larger when they are
+/// read, and so do the names of a stream's fields, which the payload has once for many entries. Without a
+/// limit a payload of some megabytes could fill the memory.
 const GROWTH_BYTES_MAX: usize = 512 << 20;
 
 /// Reads a payload's lengths and strings.

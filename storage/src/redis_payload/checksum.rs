@@ -1,5 +1,6 @@
-//! FORMAT: the 64-bit CRC at the end of a payload: polynomial 0xad93d23594c935a9 (Jones), least significant bit first,
-//! initial value 0, not inverted at the end. Eight bytes are processed at a time, each with a table of its own.
+//! FORMAT: the 64-bit CRC at the end of a payload: polynomial 0xad93d23594c935a9 (Jones), least significant
+//! bit first, initial value 0, not inverted at the end. Eight bytes are processed at a time, each with a
+//! table of its own.
 
 /// The polynomial with its bits reversed.
 const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;

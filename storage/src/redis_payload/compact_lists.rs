@@ -1,5 +1,5 @@
-//! FORMAT: small collections as Redis stores them: elements back to back in one string. All numbers are little endian,
-//! except the lengths of texts in a ziplist.
+//! FORMAT: small collections as Redis stores them: elements back to back in one string. All numbers are
+//! little endian, except the lengths of texts in a ziplist.
 //!
 //! ```text
 //! ziplist  = size in bytes u32 | offset of the last entry u32 | count u16 | entry… | 0xff
@@ -216,7 +216,8 @@ impl ListpackWriter {
         self.bytes.extend_from_slice(rest);
         let length = front.len() + rest.len();
         let size = backwards_size(length);
-        // The length is read backwards. All but the first of its bytes have a flag: another byte stands before this one.
+        // The length is read backwards. All but the first of its bytes have a flag: another byte stands
+        // before this one.
         for place in (0..size).rev() {
             let bits = (length >> (7 * place)) as u8 & 0x7f;
             self.bytes.push(if place + 1 == size { bits } else { bits | 0x80 });

@@ -9,8 +9,8 @@
 
 use super::unread::Bytes;
 
-/// Unpacks a string of `length` bytes; `None` when the packed bytes do not give such a string. Memory is taken as the string
-/// grows, not by `length`.
+/// Unpacks a string of `length` bytes; `None` when the packed bytes do not give such a string. Memory is
+/// taken as the string grows, not by `length`.
 pub fn unpack(packed: &[u8], length: usize) -> Option<Vec<u8>> {
     /// A copy with this length in its first byte has a further byte of length.
     const LONG: usize = 7;
@@ -33,8 +33,8 @@ pub fn unpack(packed: &[u8], length: usize) -> Option<Vec<u8>> {
     (unpacked.len() == length).then_some(unpacked)
 }
 
-/// Appends a copy of the `length` bytes that begin `distance` bytes before the end. When `distance` is less than `length`,
-/// the copy repeats its own beginning.
+/// Appends a copy of the `length` bytes that begin `distance` bytes before the end. When `distance` is less
+/// than `length`, the copy repeats its own beginning.
 fn copy(unpacked: &mut Vec<u8>, distance: usize, length: usize) -> Option<()> {
     let start = unpacked.len().checked_sub(distance)?;
     let mut left = length;

@@ -28,7 +28,8 @@
 //! 19, 21 stream = see `stream.rs`
 //! ```
 //!
-//! A value is written in the oldest form that can express it, so that older versions of Redis can read it, too.
+//! A value is written in the oldest form that can express it, so that older versions of Redis can read it,
+//! too.
 
 /// FORMAT: the kinds of payloads.
 mod kinds;
@@ -70,7 +71,8 @@ pub enum PayloadFault {
     Contents,
 }
 
-/// Reads the value of a payload. Memory is taken only for what the payload really holds, whatever lengths it claims.
+/// Reads the value of a payload. Memory is taken only for what the payload really holds, whatever lengths it
+/// claims.
 ///
 /// # Errors
 /// When the payload is damaged, has a newer version, or describes no value that a key can hold.

@@ -1,5 +1,5 @@
-//! Reads a payload's type and contents as a value. The functions return `None` when the bytes describe no value: a
-//! collection must not be empty, and must not have a field or member twice.
+//! Reads a payload's type and contents as a value. The functions return `None` when the bytes describe no
+//! value: a collection must not be empty, and must not have a field or member twice.
 
 use super::bytes::Reader;
 use super::compact_lists::CompactReader;
@@ -44,7 +44,8 @@ pub fn value(reader: &mut Reader<'_>) -> Option<Value> {
 }
 
 fn list(kind: u8, reader: &mut Reader<'_>) -> Option<List> {
-    /// The two forms of a node in [`LIST_LISTPACKS`]: one long element alone, or several elements in a listpack.
+    /// The two forms of a node in [`LIST_LISTPACKS`]: one long element alone, or several elements in a
+    /// listpack.
     const ALONE: u64 = 1;
     const TOGETHER: u64 = 2;
     let mut list = List::default();
@@ -129,7 +130,8 @@ fn score_in_digits(reader: &mut Reader<'_>) -> Option<f64> {
 }
 
 fn add_scored(set: &mut SortedSet, member: &[u8], score: f64) -> Option<()> {
-    // A zero loses its sign, as in the commands: the server gives -0 a meaning of its own (`server/src/partitioned_set.rs`).
+    // A zero loses its sign, as in the commands: the server gives -0 a meaning of its own
+    // (`server/src/partitioned_set.rs`).
     (!score.is_nan() && set.add(member, score + 0.0) == Added::New).then_some(())
 }
 

@@ -1,5 +1,5 @@
-//! FORMAT: a stream in a payload. Lengths, strings and listpacks are as in `mod.rs` and `compact_lists.rs`. Numbers of fixed size
-//! are big endian in IDs, and little endian elsewhere.
+//! FORMAT: a stream in a payload. Lengths, strings and listpacks are as in `mod.rs` and `compact_lists.rs`.
+//! Numbers of fixed size are big endian in IDs, and little endian elsewhere.
 //!
 //! ```text
 //! stream   = count | node… | entries | last id | [first id | greatest deleted id | entries ever added] | count | group…
@@ -13,8 +13,8 @@
 //! consumer = string: name | last seen u64 | {last active u64} | count | id (u64, u64)…
 //! ```
 //!
-//! Parts in [] exist since type 19 (Redis 7.0), parts in {} since type 21 (7.2). Flag 1 marks a deleted entry. Streams are
-//! written as type 15. The reader estimates what this type does not have, as Redis does.
+//! Parts in [] exist since type 19 (Redis 7.0), parts in {} since type 21 (7.2). Flag 1 marks a deleted
+//! entry. Streams are written as type 15. The reader estimates what this type does not have, as Redis does.
 
 use std::borrow::Cow;
 

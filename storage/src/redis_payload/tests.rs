@@ -9,7 +9,8 @@ use crate::types::value_format;
 const COMPRESSIBLE: &str = "\
     aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 
-/// Types and contents as files of Redis 2.6 to 6.2 have them (`tests/assets` of its sources), with what they hold.
+/// Types and contents as files of Redis 2.6 to 6.2 have them (`tests/assets` of its sources), with what they
+/// hold.
 const OLD: [(&str, &str); 14] = [
     ("000b48656c6c6f20576f726c64", "Hello World"),
     ("00c00a", "10"),

@@ -1,8 +1,10 @@
-//! Gives up the end of a closed log that the shard does not have: the node was replaced as master before any other member had those
-//! records. If they are damaged, no member can repair them, and the log could never be opened.
+//! Gives up the end of a closed log that the shard does not have: the node was replaced as master before any
+//! other member had those records. If they are damaged, no member can repair them, and the log could never be
+//! opened.
 //!
-//! Only the durable marks change: they say from here on that the log was durable up to the given LSN. So the next start takes bad bytes
-//! above it for a torn tail, which it removes. The sound records before them stay until the new master has this node truncate its log.
+//! Only the durable marks change: they say from here on that the log was durable up to the given LSN. So the
+//! next start takes bad bytes above it for a torn tail, which it removes. The sound records before them stay
+//! until the new master has this node truncate its log.
 
 use std::path::{Path, PathBuf};
 
@@ -16,8 +18,9 @@ use crate::log::segment::SealedSegment;
 use crate::log::segment_scan::SegmentScan;
 use crate::platform::files;
 
-/// Where a log can end of which everything from `from` on is given up: there, or before the group of records that is incomplete there. A start
-/// refuses a log that was durable up to the middle of a group. (A group is always in one segment.)
+/// Where a log can end of which everything from `from` on is given up: there, or before the group of records
+/// that is incomplete there. A start refuses a log that was durable up to the middle of a group. (A group is
+/// always in one segment.)
 ///
 /// # Errors
 /// When a segment cannot be read, or belongs to another log.
@@ -32,15 +35,17 @@ pub fn end_before(directory: &Path, owner: ShardId, from: Lsn) -> Result<Lsn, Re
         if let Ok(flags) = next.map(|record| record.header.flags) {
             group = group.or(Some(at)).filter(|_| flags & MORE_FOLLOWS != 0);
         } else if scan.skip_damage().map_err(|error| scan_error(&found.path, error))?.is_none() {
-            // Nothing more was written. (Behind damage the log may go on, if slot images hold the damaged part.)
+            // Nothing more was written. (Behind damage the log may go on, if slot images hold the damaged
+            // part.)
             break;
         }
     }
     Ok(group.unwrap_or(from))
 }
 
-/// Gives up everything from `from` on in the log in `directory`; [`end_before`] says where a log can end. Keeps a copy of the segment with the
-/// `damaged` record, whose path is returned. After a crash in between, the next start finds the damage again.
+/// Gives up everything from `from` on in the log in `directory`; [`end_before`] says where a log can end.
+/// Keeps a copy of the segment with the `damaged` record, whose path is returned. After a crash in between,
+/// the next start finds the damage again.
 ///
 /// # Errors
 /// When a segment cannot be read or written, or belongs to another log.

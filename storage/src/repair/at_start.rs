@@ -1,5 +1,6 @@
-//! Repairs the log of a node whose start found damage below the durable mark. Another member of the shard provides the
-//! lost bytes, which are verified before they are put back. Damaged images are handled by [`Store::open_damaged`].
+//! Repairs the log of a node whose start found damage below the durable mark. Another member of the shard
+//! provides the lost bytes, which are verified before they are put back. Damaged images are handled by
+//! [`Store::open_damaged`].
 //!
 //! [`Store::open_damaged`]: crate::store::Store::open_damaged
 
@@ -38,13 +39,14 @@ pub enum Extent {
 pub enum Abandoned {
     /// The end of the log. Holds the path of a copy of the damaged file.
     Tail(Option<PathBuf>),
-    /// All data, because slot images hold changes of that end. The next start sets the log aside, and everything is copied from the
-    /// shard's master.
+    /// All data, because slot images hold changes of that end. The next start sets the log aside, and
+    /// everything is copied from the shard's master.
     Everything,
 }
 
-/// Gives up everything from `from` on in the log of a data directory that no process has open, because the shard's history has other records
-/// there. `damaged` is the first record that cannot be read; the next start ends the log there at the latest.
+/// Gives up everything from `from` on in the log of a data directory that no process has open, because the
+/// shard's history has other records there. `damaged` is the first record that cannot be read; the next start
+/// ends the log there at the latest.
 ///
 /// # Errors
 /// When the directory or the log cannot be read or written.
@@ -57,7 +59,8 @@ pub fn abandon_tail(root: &Path, from: Lsn, damaged: Lsn) -> Result<Abandoned, R
         directory.reset_identity(of.node, of.shard)?;
         return Ok(Abandoned::Everything);
     }
-    // What this node acknowledged as a replica may be behind the damage. So it does not lead before it has caught up.
+    // What this node acknowledged as a replica may be behind the damage. So it does not lead before it has
+    // caught up.
     directory.mark_log_incomplete()?;
     let kept = abandon_tail::abandon_tail(&directory.wal(), directory.identity().shard, from, damaged)?;
     Ok(Abandoned::Tail(kept))
@@ -70,12 +73,12 @@ fn are_images_ahead(directory: &DataDir, from: Lsn) -> bool {
     of.covered_lsn > from || !images.is_ok_and(|found| found.rows.values().all(|row| row.lsn <= from))
 }
 
-/// Repairs the log of a data directory that no process has open. When its newest durable mark is lost, the log is
-/// marked as one whose end may be missing.
+/// Repairs the log of a data directory that no process has open. When its newest durable mark is lost, the
+/// log is marked as one whose end may be missing.
 ///
 /// # Errors
-/// When the other member cannot provide the bytes, when they are not those of this log, or when the disk fails. Each
-/// segment is then either repaired as a whole or unchanged.
+/// When the other member cannot provide the bytes, when they are not those of this log, or when the disk
+/// fails. Each segment is then either repaired as a whole or unchanged.
 pub fn repair_log(
     root: &Path,
     extent: Extent,

@@ -1,15 +1,17 @@
-//! Looks for damage in image files while the node runs: in the header, in the chunks' headers, and in the newest image
-//! of each slot. It only reads. Errors in an image that was replaced meanwhile, or in its removed file, do not count as
-//! damage.
+//! Looks for damage in image files while the node runs: in the header, in the chunks' headers, and in the
+//! newest image of each slot. It only reads. Errors in an image that was replaced meanwhile, or in its
+//! removed file, do not count as damage.
 
 use crate::checkpoint::image_files::{ChunkPlace, ImageFile, ImageFileError};
 use crate::checkpoint::manifest::Manifest;
 use crate::node_state::{ImageOf, ImageRow};
 
-/// Verifies the frame of an image file: its header and its chunks' headers. A rebuild of the manifest depends on them.
+/// Verifies the frame of an image file: its header and its chunks' headers. A rebuild of the manifest depends
+/// on them.
 ///
 /// # Errors
-/// When something is damaged; the error says what and where. Errors are ignored when no slot needs the file any more.
+/// When something is damaged; the error says what and where. Errors are ignored when no slot needs the file
+/// any more.
 pub fn check_file(manifest: &Manifest, number: u64) -> Result<(), ImageFileError> {
     let checked = ImageFile::open(manifest.directory(), number).and_then(|file| {
         file.forget_cached();
@@ -18,11 +20,12 @@ pub fn check_file(manifest: &Manifest, number: u64) -> Result<(), ImageFileError
     if checked.is_err() && !manifest.needs_file(number) { Ok(()) } else { checked }
 }
 
-/// Verifies about `max_bytes` of the image that `row` points to, but at least the chunk at `from`. Returns the next chunk to
-/// verify; `None` at the end of the image.
+/// Verifies about `max_bytes` of the image that `row` points to, but at least the chunk at `from`. Returns
+/// the next chunk to verify; `None` at the end of the image.
 ///
 /// # Errors
-/// When something is damaged; the error says what and where. Errors are ignored when the slot has a newer image by now.
+/// When something is damaged; the error says what and where. Errors are ignored when the slot has a newer
+/// image by now.
 pub fn check_image(
     manifest: &Manifest,
     of: ImageOf,

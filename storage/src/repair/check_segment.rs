@@ -1,6 +1,6 @@
-//! Looks for damage in a full segment of an open log: in the header, the durable marks, every record and the seal. It only reads, one
-//! slice at a time, and does not hold the log's locks. A segment that is released or truncated meanwhile does not count as damaged. The
-//! result says what is damaged and which bytes are lost.
+//! Looks for damage in a full segment of an open log: in the header, the durable marks, every record and the
+//! seal. It only reads, one slice at a time, and does not hold the log's locks. A segment that is released or
+//! truncated meanwhile does not count as damaged. The result says what is damaged and which bytes are lost.
 
 use std::io;
 
@@ -25,7 +25,8 @@ pub struct CheckedSlice {
     pub damage: Vec<SegmentDamage>,
 }
 
-/// Verifies about `max_bytes` of a segment, from `from` on. The first slice also verifies the header, the marks and the seal.
+/// Verifies about `max_bytes` of a segment, from `from` on. The first slice also verifies the header, the
+/// marks and the seal.
 ///
 /// # Errors
 /// When the file cannot be read.
@@ -41,7 +42,8 @@ pub fn check_slice(
     let mut slice = CheckedSlice { next: from, bytes: 0, damage: Vec::new() };
     let checked = check(log, segment, max_bytes, &mut slice);
     if !log.still_has(segment) {
-        // The segment was released, perhaps overwritten, or truncated, so these bytes were not those of the segment.
+        // The segment was released, perhaps overwritten, or truncated, so these bytes were not those of the
+        // segment.
         return Ok(CheckedSlice { next: segment.end_lsn, bytes: slice.bytes, damage: Vec::new() });
     }
     checked.map(|()| slice)
@@ -104,7 +106,8 @@ fn check_header(log: &Log, segment: &SealedSegment, block: &[u8]) -> Result<(), 
     Ok(())
 }
 
-/// A segment may lack its seal after a crash or on a full disk. But if the file ends in a footer, the seal must be sound.
+/// A segment may lack its seal after a crash or on a full disk. But if the file ends in a footer, the seal
+/// must be sound.
 fn check_seal(segment: &SealedSegment) -> io::Result<Result<(), (u64, &'static str)>> {
     let length = segment.file.len()?;
     let end = offset_of(segment.end_lsn, segment.first_lsn);
@@ -150,9 +153,9 @@ pub(super) fn sound_seal(segment: &SealedSegment) -> io::Result<Option<Seal>> {
     Ok(seal.filter(|seal| seal.end_lsn == segment.end_lsn))
 }
 
-/// Returns the slot of the record that should be at `damaged`, and the LSN of the first sound record after it. The lengths in damaged
-/// records cannot be trusted, but the index at the segment's end says where records begin. Without a sound index everything up to the
-/// end counts as lost.
+/// Returns the slot of the record that should be at `damaged`, and the LSN of the first sound record after
+/// it. The lengths in damaged records cannot be trusted, but the index at the segment's end says where
+/// records begin. Without a sound index everything up to the end counts as lost.
 fn end_of_damage(segment: &SealedSegment, damaged: Lsn) -> io::Result<(Option<u16>, Lsn)> {
     let Some(seal) = sound_seal(segment)? else { return Ok((None, segment.end_lsn)) };
     let mut places: Vec<(u64, u16)> = seal

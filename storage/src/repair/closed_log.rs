@@ -1,10 +1,12 @@
-//! Repairs a log that cannot be opened because it is damaged below the durable mark. The damaged records are replaced by those of
-//! another member of the shard. The log is read in the same way as at a start, with the same decision between damage and a torn tail
-//! (the rows of [`crate::log::recovery`]). A torn tail is left to the next start, and so is damage that slot images hold (row J).
+//! Repairs a log that cannot be opened because it is damaged below the durable mark. The damaged records are
+//! replaced by those of another member of the shard. The log is read in the same way as at a start, with the
+//! same decision between damage and a torn tail (the rows of [`crate::log::recovery`]). A torn tail is left
+//! to the next start, and so is damage that slot images hold (row J).
 //!
-//! The length of a damaged record cannot be trusted, and the segment that was being written has no index. So the other member's records
-//! show where the sound part of this log continues: at the first boundary between them at which this log has a sound record. A repaired
-//! segment is a complete new file, which is synced before it takes the damaged file's name. A copy of the damaged file is kept.
+//! The length of a damaged record cannot be trusted, and the segment that was being written has no index. So
+//! the other member's records show where the sound part of this log continues: at the first boundary between
+//! them at which this log has a sound record. A repaired segment is a complete new file, which is synced
+//! before it takes the damaged file's name. A copy of the damaged file is kept.
 
 use std::path::{Path, PathBuf};
 
@@ -36,12 +38,12 @@ pub struct RepairReport {
     pub mark_is_lost: bool,
 }
 
-/// Repairs every damaged segment of the closed log in `directory`. Damage below `covered` stays: slot images hold those records, and the next
-/// start does without them. No other member may have them any more.
+/// Repairs every damaged segment of the closed log in `directory`. Damage below `covered` stays: slot images
+/// hold those records, and the next start does without them. No other member may have them any more.
 ///
 /// # Errors
-/// When records cannot be fetched, are not what the log contained, or the disk fails. Segments repaired before that stay repaired; the
-/// others are unchanged.
+/// When records cannot be fetched, are not what the log contained, or the disk fails. Segments repaired
+/// before that stay repaired; the others are unchanged.
 pub fn repair_closed_log(
     directory: &Path,
     owner: ShardId,
@@ -159,7 +161,8 @@ impl SegmentRepair<'_> {
         }
     }
 
-    /// Fetches the other member's records from `at` on, up to the place where this log has a sound record again, and verifies them.
+    /// Fetches the other member's records from `at` on, up to the place where this log has a sound record
+    /// again, and verifies them.
     fn fetch_lost_records(
         &self,
         log: &ClosedLog,
@@ -200,8 +203,9 @@ impl SegmentRepair<'_> {
         }
     }
 
-    /// The epoch that the lost record at `at` began, and this LSN, if no header says so and only this record is lost: then a sound record of the
-    /// epoch follows. Other members have the same epoch only if they know that it began here, and send nothing beyond what is the same.
+    /// The epoch that the lost record at `at` began, and this LSN, if no header says so and only this record
+    /// is lost: then a sound record of the epoch follows. Other members have the same epoch only if they know
+    /// that it began here, and send nothing beyond what is the same.
     fn epoch_begun_at(
         &self,
         at: Lsn,
@@ -214,7 +218,8 @@ impl SegmentRepair<'_> {
         Ok(next.map(|next| (next.epoch, at)))
     }
 
-    /// The header of the sound record at this LSN, if there is one. The CRC includes the LSN, so that a record found here belongs here.
+    /// The header of the sound record at this LSN, if there is one. The CRC includes the LSN, so that a
+    /// record found here belongs here.
     fn record_at(&self, lsn: Lsn) -> Result<Option<RecordHeader>, RepairError> {
         let found = &self.segment.found;
         let offset = offset_of(lsn, found.header.first_lsn);

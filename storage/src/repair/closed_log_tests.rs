@@ -1,4 +1,5 @@
-//! Bits that flip while no process has the log open: a start refuses the log, and the records of another member repair it.
+//! Bits that flip while no process has the log open: a start refuses the log, and the records of another
+//! member repair it.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,8 +15,8 @@ use crate::log::tests::{OWNER, append, config, copy_of, newest_segment, open, re
 use crate::log::{Log, OpenError, RecordView, VisitError};
 use crate::repair::abandon_tail::abandon_tail;
 
-/// A closed log that is durable to its end, with three epochs and several segments; and an open one with the same bytes and more
-/// records.
+/// A closed log that is durable to its end, with three epochs and several segments; and an open one with the
+/// same bytes and more records.
 struct Pair {
     own: TempDir,
     _other: TempDir,

@@ -50,7 +50,8 @@ pub(super) fn open_damaged_segments(
                 .last()
                 .is_some_and(|before: &SegmentFile| is_half_made(&block, first_lsn, &before.found, boot));
         let (header, mark, fault) = match SegmentHeader::decode(&block) {
-            // The empty segment of an interrupted salvage. Other unfinished segments with a sound header contain records.
+            // The empty segment of an interrupted salvage. Other unfinished segments with a sound header
+            // contain records.
             Ok(_) if is_unfinished && was_started_over(first_lsn) => continue,
             Err(HeaderFault::Damaged(_)) if is_unfinished => continue, // Row G.
             Ok((header, mark)) => (header, mark, None),
@@ -76,8 +77,8 @@ pub(super) fn open_damaged_segments(
     Ok(segments)
 }
 
-/// LSN up to which this log is known to have been written: its newest durable mark or, in the boot in which that was written, the end of the
-/// last sound record. (A start decides by the same rule.)
+/// LSN up to which this log is known to have been written: its newest durable mark or, in the boot in which
+/// that was written, the end of the last sound record. (A start decides by the same rule.)
 pub(super) fn written_end(directory: &Path, segments: &[SegmentFile]) -> Result<Lsn, RepairError> {
     let boot = BootId(machine::boot_id_of_log(directory).map_err(io_error(directory))?);
     let marks =
@@ -90,7 +91,8 @@ pub(super) fn written_end(directory: &Path, segments: &[SegmentFile]) -> Result<
     end_of_sound_records(last, from).map_err(|error| scan_error(&last.path, error))
 }
 
-/// The newest header that can be read contains the epochs that began before its segment. Later epochs are found in the records.
+/// The newest header that can be read contains the epochs that began before its segment. Later epochs are
+/// found in the records.
 pub(super) fn known_history(segments: &[SegmentFile]) -> Result<EpochHistory, RepairError> {
     let newest = segments.iter().rposition(|segment| segment.header_fault.is_none());
     let mut history = newest

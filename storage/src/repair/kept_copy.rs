@@ -8,8 +8,8 @@ use crate::log::segment::{SealedSegment, copy_all};
 use crate::log::truncate::unused_directory;
 use crate::platform::files;
 
-/// A copy of a damaged file. The file itself stays in place until the repaired one replaces it in one step. The copy is removed again if
-/// that does not happen.
+/// A copy of a damaged file. The file itself stays in place until the repaired one replaces it in one step.
+/// The copy is removed again if that does not happen.
 pub(super) struct KeptCopy {
     /// A directory of its own.
     directory: PathBuf,

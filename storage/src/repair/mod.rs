@@ -1,5 +1,5 @@
-//! Damage on the disk: how it is found, and how it is repaired. All members of a shard have the same log, so what one has lost another one
-//! can give back.
+//! Damage on the disk: how it is found, and how it is repaired. All members of a shard have the same log, so
+//! what one has lost another one can give back.
 //!
 //! | damage | found by | repaired |
 //! |---|---|---|
@@ -11,9 +11,10 @@
 //! | in the log, at a start, where the shard's master has other records | the same | [`abandon_tail`] gives up the end of the log: this node was replaced as master before any member had it |
 //! | no member has the bytes | all of these | an operator decides: [`salvage`] says what would be lost, and lets the node go on with the rest |
 //!
-//! What another member sends is verified before it is used (CRC, LSN, epoch). A repaired file is written beside the damaged one, verified
-//! and synced, and only then takes its name; a copy of the damaged file is kept. So a repair that is interrupted changes nothing. The
-//! questions and answers between members are in `holdfast-replication` (`replication/src/repair/`).
+//! What another member sends is verified before it is used (CRC, LSN, epoch). A repaired file is written
+//! beside the damaged one, verified and synced, and only then takes its name; a copy of the damaged file is
+//! kept. So a repair that is interrupted changes nothing. The questions and answers between members are in
+//! `holdfast-replication` (`replication/src/repair/`).
 //!
 //! The modules are listed in layer order, lowest first.
 

@@ -1,6 +1,7 @@
-//! Repairs a damaged full segment of an open log. A complete new file is written beside the damaged one. It consists of the sound bytes
-//! of the damaged file and of bytes from another member of the shard, whose log contains the same bytes. The new file is verified from
-//! beginning to end and synced before it takes the damaged file's name. A copy of the damaged file is kept.
+//! Repairs a damaged full segment of an open log. A complete new file is written beside the damaged one. It
+//! consists of the sound bytes of the damaged file and of bytes from another member of the shard, whose log
+//! contains the same bytes. The new file is verified from beginning to end and synced before it takes the
+//! damaged file's name. A copy of the damaged file is kept.
 
 use std::io;
 use std::ops::Range;
@@ -24,7 +25,8 @@ const BYTES_AT_ONCE: u64 = 1 << 20;
 /// Replaces the segment's file by a repaired one. Returns the path of the copy of the damaged file.
 ///
 /// # Errors
-/// When the bytes cannot be fetched, are not what the segment contained, or the disk fails. The segment is unchanged then.
+/// When the bytes cannot be fetched, are not what the segment contained, or the disk fails. The segment is
+/// unchanged then.
 pub fn repair_segment(
     log: &Log,
     segment: &SealedSegment,
@@ -103,8 +105,8 @@ fn header_of(log: &Log, segment: &SealedSegment, history: &EpochHistory) -> io::
     Ok(header.encode(&mark))
 }
 
-/// Reads every record of the new file, writes its index, and compares the index with that of the damaged file, if that one is
-/// sound.
+/// Reads every record of the new file, writes its index, and compares the index with that of the damaged
+/// file, if that one is sound.
 fn seal_repaired(segment: &SealedSegment, repaired: &SealedSegment) -> Result<(), RepairError> {
     let io_error = |source| RepairError::Io { path: repaired.path.clone(), source };
     let found = as_found_segment(repaired, offset_of(repaired.end_lsn, repaired.first_lsn));

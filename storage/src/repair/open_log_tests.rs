@@ -90,7 +90,8 @@ fn every_kind_of_damage_is_found_and_repaired_exactly() {
     assert_eq!(pair.find_damage(), []);
     let length = whole.len() as u64;
     let mark = if whole[512..516] == *b"MARK" { 512 } else { 1024 };
-    // There are two marks if a sync came while the segment was the active one. Then one of them is still valid.
+    // There are two marks if a sync came while the segment was the active one. Then one of them is still
+    // valid.
     let has_both = [512, 1024].iter().all(|&at| whole[at..at + 4] == *b"MARK");
     let of_mark = if has_both { DamagedPart::Mark } else { DamagedPart::Header };
     let segment = &pair.log.sealed_segments()[1];

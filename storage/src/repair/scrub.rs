@@ -1,5 +1,6 @@
-//! The background scrub: slowly reads everything that only a restart would read otherwise, namely sealed segments and
-//! slot images. It reports damage and repairs it, from memory or with bytes from another member of the shard.
+//! The background scrub: slowly reads everything that only a restart would read otherwise, namely sealed
+//! segments and slot images. It reports damage and repairs it, from memory or with bytes from another member
+//! of the shard.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -164,7 +165,8 @@ impl Scrub {
         }
     }
 
-    /// Counts damage in a part of the log that images hold. The start has given this part up, so that nothing is left to repair.
+    /// Counts damage in a part of the log that images hold. The start has given this part up, so that nothing
+    /// is left to repair.
     pub fn note_given_up(&mut self, damage: String) {
         self.stats.found += 1;
         self.stats.repaired += 1;
@@ -178,7 +180,8 @@ impl Scrub {
         self.stats.last_damage = what;
     }
 
-    /// Counts the damaged images as repaired, because their data were copied from another member of the shard.
+    /// Counts the damaged images as repaired, because their data were copied from another member of the
+    /// shard.
     pub fn note_images_copied(&mut self) {
         self.stats.repaired += 1;
         self.stats.unrepaired = self.stats.unrepaired.saturating_sub(1);

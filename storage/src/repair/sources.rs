@@ -1,4 +1,5 @@
-//! Where lost bytes come from: another member of the shard has the same log. What it sends is verified here before it is used.
+//! Where lost bytes come from: another member of the shard has the same log. What it sends is verified here
+//! before it is used.
 
 use std::io;
 use std::ops::Range;
@@ -88,8 +89,8 @@ pub enum RepairError {
     },
 }
 
-/// Checks that `bytes` are whole records that exactly fill the range, and that their epochs are those that this log knows for these
-/// LSNs. Another history of the same shard may have sound records at the same LSNs.
+/// Checks that `bytes` are whole records that exactly fill the range, and that their epochs are those that
+/// this log knows for these LSNs. Another history of the same shard may have sound records at the same LSNs.
 pub(super) fn verify(bytes: &[u8], range: &Range<Lsn>, history: &EpochHistory) -> Result<(), RepairError> {
     let wrong = |lsn, why: String| RepairError::Wrong { lsn, why };
     if bytes.len() as u64 != range.end.since(range.start) {

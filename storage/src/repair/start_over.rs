@@ -1,8 +1,9 @@
-//! Begins a new log in place of a closed one, at an LSN that no member's log has reached. The old segments are kept as evidence.
-//! Everything that is left of the old log must be in slot images before this is called.
+//! Begins a new log in place of a closed one, at an LSN that no member's log has reached. The old segments
+//! are kept as evidence. Everything that is left of the old log must be in slot images before this is called.
 //!
-//! The new segment is created before the first old one is moved. Until the last one has been moved, a start finds that records are
-//! missing between them, and refuses to run. If a crash interrupts this, the same call completes it.
+//! The new segment is created before the first old one is moved. Until the last one has been moved, a start
+//! finds that records are missing between them, and refuses to run. If a crash interrupts this, the same call
+//! completes it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,8 +15,9 @@ use crate::log::segment::{ActiveSegment, lsn_of_name};
 use crate::log::truncate::unused_directory;
 use crate::platform::files;
 
-/// The new log begins at a multiple of this many bytes. Other members of the shard may have records after the old log's end, but these
-/// end far below the new beginning. So no member takes the new log for the continuation of its own.
+/// The new log begins at a multiple of this many bytes. Other members of the shard may have records after the
+/// old log's end, but these end far below the new beginning. So no member takes the new log for the
+/// continuation of its own.
 const FIRST_LSN_MULTIPLE: u64 = 1 << 40;
 /// Size of the first segment. The next ones have the configured size.
 const SEGMENT_BYTES: u64 = 1 << 20;
@@ -25,14 +27,14 @@ pub fn first_lsn_after(end: Lsn) -> Lsn {
     Lsn((end.0 / FIRST_LSN_MULTIPLE + 1) * FIRST_LSN_MULTIPLE)
 }
 
-/// Whether a log that begins at this LSN was begun by [`start_over`]. The chance that another log has a segment that begins at such an
-/// LSN is one in a trillion.
+/// Whether a log that begins at this LSN was begun by [`start_over`]. The chance that another log has a
+/// segment that begins at such an LSN is one in a trillion.
 pub fn was_started_over(first_lsn: Lsn) -> bool {
     first_lsn > Lsn::ZERO && first_lsn.0.is_multiple_of(FIRST_LSN_MULTIPLE)
 }
 
-/// Begins the log in `directory` with an empty segment that has this header. Moves all earlier segments to a new directory in `aside`,
-/// which is returned; `None` when there were none.
+/// Begins the log in `directory` with an empty segment that has this header. Moves all earlier segments to a
+/// new directory in `aside`, which is returned; `None` when there were none.
 ///
 /// # Errors
 /// When the operating system reports an error. The same call then continues where this one stopped.

@@ -14,7 +14,8 @@ use crate::types::entry::{Entry, HeaderValue};
 use crate::types::table::Keyed;
 use crate::types::value_format::PartWriter;
 
-/// Receives the copied data of a keyspace: key, expiry, value in the value format, and whether that is a further part of the key's value.
+/// Receives the copied data of a keyspace: key, expiry, value in the value format, and whether that is a
+/// further part of the key's value.
 pub(super) type Emit<'e> = &'e mut dyn FnMut(&[u8], Option<u64>, &[u8], bool);
 
 /// The progress of the copy of one large value.

@@ -119,8 +119,8 @@ impl ListWalk {
     }
 
     fn inserted(&mut self, list: &List, index: usize, part: &mut PartWriter) {
-        // An insertion inside the range that is left to copy: the shorter side is copied at once. The command itself
-        // walks over as many elements.
+        // An insertion inside the range that is left to copy: the shorter side is copied at once. The command
+        // itself walks over as many elements.
         if self.next < index && index < self.end {
             if index - self.next <= self.end - index {
                 self.copy_up_to(list, index, part);

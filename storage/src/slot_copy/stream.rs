@@ -26,7 +26,8 @@ pub(super) struct StreamWalk {
 impl StreamWalk {
     pub(super) fn of(stream: &Stream) -> Self {
         let counters = Some(stream.counters_item());
-        // Cloning the groups is fast, because it copies memory in large blocks. Encoding them as items is done in steps.
+        // Cloning the groups is fast, because it copies memory in large blocks. Encoding them as items is
+        // done in steps.
         let groups = stream.groups().map(|(name, group)| GroupItems::new(name, group.clone())).collect();
         let end = stream.last_entry_id();
         Self { counters, groups, end, after: None, kept: BTreeMap::new(), only_kept: false }
@@ -48,7 +49,8 @@ impl StreamWalk {
             let stream = stream.filter(|_| !self.only_kept);
             let present = stream.and_then(|stream| stream.entries().nodes_after(self.after).next());
             let kept = self.kept.first_key_value().map(|(base, node)| (*base, node));
-            // When a node is both in `kept` and in the stream, the kept one is taken, because it comes first here.
+            // When a node is both in `kept` and in the stream, the kept one is taken, because it comes first
+            // here.
             let next = kept.into_iter().chain(present).min_by_key(|(base, _)| *base);
             let Some((base, node)) = next.filter(|(base, _)| *base <= self.end) else { return true };
             node.entries(base)

@@ -26,7 +26,8 @@ impl TableWalk {
         while let Some(from) = self.next
             && part.len() < budget
         {
-            // A small collection is not a table: a scan shows all of its elements at once, including those before `from`.
+            // A small collection is not a table: a scan shows all of its elements at once, including those
+            // before `from`.
             let is_left =
                 |element: &[u8]| !to_skip.contains(element) && scan_position_of_key(element) >= from;
             let after = match value {

@@ -225,8 +225,8 @@ impl Copying {
     }
 }
 
-/// Copies the keys and changes them between the steps, while a second copy that began later is in progress, too.
-/// Returns the most bytes that one step copied.
+/// Copies the keys and changes them between the steps, while a second copy that began later is in progress,
+/// too. Returns the most bytes that one step copied.
 fn copy_while_changing(keys: &mut Keyspace, rng: &mut fastrand::Rng, changes: u32, is_mild: bool) -> usize {
     let (mut copies, mut most) = (SlotCopies::default(), 0);
     let mut running = vec![Copying::begin(&mut copies, keys)];

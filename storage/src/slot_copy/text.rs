@@ -36,7 +36,8 @@ impl TextWalk {
         self.at == self.end
     }
 
-    /// Saves the blocks that are about to be overwritten. Each block is saved once, however often it is overwritten.
+    /// Saves the blocks that are about to be overwritten. Each block is saved once, however often it is
+    /// overwritten.
     pub(super) fn save_before(&mut self, text: &[u8], offset: usize, length: usize) {
         let (from, to) = (offset.max(self.at), offset.saturating_add(length).min(self.end));
         if from >= to {

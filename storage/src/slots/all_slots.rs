@@ -25,7 +25,8 @@ pub struct Slots {
     system_version: AtomicU64,
     /// Bytes of memory of keys and values in all slots.
     memory_bytes: AtomicI64,
-    /// Set while commands must not change anything, because another node is the slots' master or is about to be.
+    /// Set while commands must not change anything, because another node is the slots' master or is about to
+    /// be.
     closed: AtomicBool,
     /// Number of slots in [`MoveState::ArrivedUndecided`].
     undecided: AtomicUsize,
@@ -81,7 +82,8 @@ impl Slots {
         result
     }
 
-    /// As [`Self::with`], but a thread that waits for the lock gets it next. For callers that lock the same slot again at once.
+    /// As [`Self::with`], but a thread that waits for the lock gets it next. For callers that lock the same
+    /// slot again at once.
     pub(crate) fn with_fairly<R>(&self, id: SlotId, work: impl FnOnce(&mut Slot) -> R) -> R {
         let mut slot = self.slots[id.index()].lock();
         let result = work(&mut slot);
@@ -90,7 +92,8 @@ impl Slots {
         result
     }
 
-    /// Locks one slot to load an image into it. The totals count the slot's keys only with `is_whole`, after the last part.
+    /// Locks one slot to load an image into it. The totals count the slot's keys only with `is_whole`, after
+    /// the last part.
     pub(crate) fn load<R>(&self, id: SlotId, is_whole: bool, work: impl FnOnce(&mut Slot) -> R) -> R {
         let mut slot = self.slots[id.index()].lock();
         // In between nothing is counted, so that each key costs little.
@@ -131,7 +134,8 @@ impl Slots {
         prefetch_all(&self.slots[id.index()]);
     }
 
-    /// Prefetches the cache line of the slot's table where a key with this hash stands, unless the slot is locked.
+    /// Prefetches the cache line of the slot's table where a key with this hash stands, unless the slot is
+    /// locked.
     pub(crate) fn prefetch_line(&self, id: SlotId, hash: u64) {
         self.with_if_unlocked(id, |slot| slot.keyspace(DatabaseId::ZERO).keys.prefetch_home(hash));
     }
@@ -150,8 +154,8 @@ impl Slots {
         });
     }
 
-    /// Number of keys in all slots that hold clients' data. [`DatabaseId::SYSTEM`] does not count: a node that has only
-    /// function libraries is empty.
+    /// Number of keys in all slots that hold clients' data. [`DatabaseId::SYSTEM`] does not count: a node
+    /// that has only function libraries is empty.
     pub fn key_count(&self) -> u64 {
         self.counts[..usize::from(DatabaseId::SYSTEM.0)]
             .iter()
@@ -171,7 +175,8 @@ impl Slots {
         self.counts[usize::from(database.0)].with_volatile_fields.load(Ordering::Relaxed).max(0) as u64
     }
 
-    /// Changes whenever something in [`DatabaseId::SYSTEM`] may have changed, by a command or by another node's log.
+    /// Changes whenever something in [`DatabaseId::SYSTEM`] may have changed, by a command or by another
+    /// node's log.
     pub fn system_version(&self) -> u64 {
         self.system_version.load(Ordering::Acquire)
     }
@@ -186,14 +191,15 @@ impl Slots {
         self.memory_bytes.load(Ordering::Relaxed).max(0) as u64
     }
 
-    /// Forbids commands to change the slots until [`Slots::open_to_commands`]. When this returns, every command that
-    /// was still allowed to has appended its record. From then on the log grows only by what a master sends.
+    /// Forbids commands to change the slots until [`Slots::open_to_commands`]. When this returns, every
+    /// command that was still allowed to has appended its record. From then on the log grows only by what a
+    /// master sends.
     pub fn close_to_commands(&self) {
         self.closed.store(true, Ordering::SeqCst);
         // A script locks slots while it runs. This waits until a script that began earlier has finished.
         drop(self.multi_slot_lock.write());
-        // Commands read the flag while they hold their slots' locks. A command that read it too early has finished once
-        // each lock was taken here.
+        // Commands read the flag while they hold their slots' locks. A command that read it too early has
+        // finished once each lock was taken here.
         for slot in &self.slots {
             let mut slot = slot.lock();
             if slot.only_keyspace().is_some() {
@@ -215,8 +221,8 @@ impl Slots {
         !self.closed.load(Ordering::SeqCst)
     }
 
-    /// Sets whether and how the slot moves between two shards. When this returns, every command that was admitted
-    /// before has appended its record.
+    /// Sets whether and how the slot moves between two shards. When this returns, every command that was
+    /// admitted before has appended its record.
     pub fn set_move_state(&self, id: SlotId, move_state: MoveState) {
         let before = self.with(id, |slot| {
             // If this move ends without success, its note is still there.
@@ -226,13 +232,15 @@ impl Slots {
         self.count_undecided(before, move_state);
     }
 
-    /// Those of these slots that have records. Waits for commands that hold them, so call it on a thread that may wait.
+    /// Those of these slots that have records. Waits for commands that hold them, so call it on a thread that
+    /// may wait.
     pub fn with_records(&self, ids: impl IntoIterator<Item = SlotId>) -> Vec<SlotId> {
         let has_records = |id: &SlotId| self.with(*id, |slot| slot.sequence() != SlotSequence::ZERO);
         ids.into_iter().filter(has_records).collect()
     }
 
-    /// Has a slot begin to come in from another shard, unless `check` finds a reason against it. `check` is called while the slot is locked.
+    /// Has a slot begin to come in from another shard, unless `check` finds a reason against it. `check` is
+    /// called while the slot is locked.
     ///
     /// # Errors
     /// What `check` returns. Nothing has changed then.
@@ -249,13 +257,15 @@ impl Slots {
         })
     }
 
-    /// Opens a slot that has come to this shard. Clients see its keys at once, although its note says that they are coming in.
+    /// Opens a slot that has come to this shard. Clients see its keys at once, although its note says that
+    /// they are coming in.
     pub(crate) fn open_arrived(&self, id: SlotId) {
         self.with(id, |slot| slot.heeds_note = false);
         self.set_move_state(id, MoveState::None);
     }
 
-    /// As [`Self::set_move_state`], but gives up when the slot stays locked for longer than `timeout`. Returns whether it was set.
+    /// As [`Self::set_move_state`], but gives up when the slot stays locked for longer than `timeout`.
+    /// Returns whether it was set.
     pub(crate) fn try_set_move_state(&self, id: SlotId, move_state: MoveState, timeout: Duration) -> bool {
         let Some(mut slot) = self.slots[id.index()].try_lock_for(timeout) else { return false };
         let before = std::mem::replace(&mut slot.move_state, move_state);
@@ -278,7 +288,8 @@ impl Slots {
         self.any_undecided() && self.with(id, |slot| slot.move_state == MoveState::ArrivedUndecided)
     }
 
-    /// Whether [`Self::is_undecided`] holds for any slot. A cheap check for every command, since it is hardly ever true.
+    /// Whether [`Self::is_undecided`] holds for any slot. A cheap check for every command, since it is hardly
+    /// ever true.
     pub fn any_undecided(&self) -> bool {
         self.undecided.load(Ordering::Relaxed) > 0
     }
@@ -288,7 +299,8 @@ impl Slots {
         self.with(SlotId::of_key(key), |slot| slot.unwatch(database, key, flag));
     }
 
-    /// Removes the client with this number from the queue of clients blocked on the database's `key` ([`LockedSlots::enqueue_client`]).
+    /// Removes the client with this number from the queue of clients blocked on the database's `key`
+    /// ([`LockedSlots::enqueue_client`]).
     pub fn dequeue_client(&self, database: DatabaseId, key: &[u8], number: u64) {
         let dequeue_client =
             |slot: &mut Slot| slot.change_watchers(database, |watchers| watchers.dequeue_client(key, number));
@@ -306,7 +318,8 @@ impl Slots {
         self.counts.iter().any(|counts| has(&counts.volatile) || has(&counts.with_volatile_fields))
     }
 
-    /// Updates the totals after a change of a slot, before its lock is released. Returns by how many bytes the slot has grown.
+    /// Updates the totals after a change of a slot, before its lock is released. Returns by how many bytes
+    /// the slot has grown.
     pub(super) fn update_totals(&self, slot: &mut Slot) -> i64 {
         let added_bytes = slot.recount(&self.counts);
         if added_bytes != 0 {
@@ -318,12 +331,12 @@ impl Slots {
         added_bytes
     }
 
-    /// Applies a record of the log or of the master. Returns `false` for a record that the slot has already, by its
-    /// sequence; so a replay on top of a checkpoint is idempotent.
+    /// Applies a record of the log or of the master. Returns `false` for a record that the slot has already,
+    /// by its sequence; so a replay on top of a checkpoint is idempotent.
     ///
     /// # Errors
-    /// When the record does not follow directly on the slot's newest one, or contradicts the slot's state. The slot
-    /// must not be served then.
+    /// When the record does not follow directly on the slot's newest one, or contradicts the slot's state.
+    /// The slot must not be served then.
     pub fn apply_record(&self, record: &RecordView<'_>) -> Result<bool, ReplayError> {
         if record.header.kind != RecordKind::Mutations {
             return Ok(false);
@@ -335,8 +348,8 @@ impl Slots {
         })
     }
 
-    /// As [`Self::apply_record`], for a record whose predecessors in the slot are lost. The result may be a state that
-    /// the slot never had.
+    /// As [`Self::apply_record`], for a record whose predecessors in the slot are lost. The result may be a
+    /// state that the slot never had.
     ///
     /// # Errors
     /// When the record contradicts the slot's state; it may have been applied in part.
@@ -345,9 +358,10 @@ impl Slots {
         self.apply_record(record)
     }
 
-    /// Applies the first of `records`, which stand at `lsn` and have passed their checks, and with it the following
-    /// ones that the same command wrote for the same slot. The slot stays locked in between, so that no reader sees
-    /// half of a command. Returns the number of bytes applied; `None` when the slot stays locked for longer than `patience`.
+    /// Applies the first of `records`, which stand at `lsn` and have passed their checks, and with it the
+    /// following ones that the same command wrote for the same slot. The slot stays locked in between, so
+    /// that no reader sees half of a command. Returns the number of bytes applied; `None` when the slot stays
+    /// locked for longer than `patience`.
     ///
     /// # Errors
     /// As [`Self::apply_record`].
@@ -382,7 +396,8 @@ impl Slots {
         })
     }
 
-    /// Empties all slots and resets their sequences, before the node is rebuilt from a checkpoint or a full copy.
+    /// Empties all slots and resets their sequences, before the node is rebuilt from a checkpoint or a full
+    /// copy.
     pub fn clear(&self) {
         for id in SlotId::all() {
             self.with(id, |slot| slot.begin_load(SlotSequence::ZERO, Lsn::ZERO));

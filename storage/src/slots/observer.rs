@@ -4,8 +4,8 @@ use holdfast_ids::{DatabaseId, SlotId};
 
 use crate::mutation::Mutation;
 
-/// A subscriber to every change of the slots, whether a command of this node made it or a record of another node's log. Only the master that a slot
-/// moves to does not report what comes in.
+/// A subscriber to every change of the slots, whether a command of this node made it or a record of another
+/// node's log. Only the master that a slot moves to does not report what comes in.
 pub trait ChangeObserver: Send + Sync {
     /// This mutation has changed the slot, whose lock is held.
     fn changed(&self, slot: SlotId, mutation: &Mutation<'_>);
@@ -22,7 +22,8 @@ pub trait KeyEventListener {
     /// A request begins. The calls that follow report its effects.
     fn begins(&self, request: &[&[u8]]);
 
-    /// A mutation has changed something. `is_new`: there is one more key than before. `is_there`: the mutation's key exists now.
+    /// A mutation has changed something. `is_new`: there is one more key than before. `is_there`: the
+    /// mutation's key exists now.
     fn changed(&self, database: DatabaseId, mutation: &Mutation<'_>, is_new: bool, is_there: bool);
 
     /// A key was looked up that does not exist.

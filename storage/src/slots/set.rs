@@ -27,7 +27,8 @@ use crate::slot_moves;
 use crate::slot_records::SlotRecords;
 use crate::types::ValueRef;
 
-/// Number of slots for which a worker keeps the records' memory from one command to the next. Each may keep some ten kilobytes.
+/// Number of slots for which a worker keeps the records' memory from one command to the next. Each may keep
+/// some ten kilobytes.
 const KEPT_SLOTS: usize = 64;
 
 /// Memory that a worker reuses from command to command.
@@ -72,10 +73,12 @@ impl<'a> Held<'a> {
     }
 }
 
-/// The locked slots of one command, transaction or script. Reads see the state as of `now_ms`: keys that have expired
-/// by then are hidden. Mutations are applied at once; [`LockedSlots::commit`] logs them, all or nothing.
+/// The locked slots of one command, transaction or script. Reads see the state as of `now_ms`: keys that have
+/// expired by then are hidden. Mutations are applied at once; [`LockedSlots::commit`] logs them, all or
+/// nothing.
 ///
-/// Every request makes one and moves it. So it has no field that takes work to create or to drop, except for the locks.
+/// Every request makes one and moves it. So it has no field that takes work to create or to drop, except for
+/// the locks.
 pub struct LockedSlots<'a> {
     slots: &'a Slots,
     log: &'a Log,
@@ -103,9 +106,9 @@ pub struct LockedSlots<'a> {
 // Up to this size it is moved without a call of `memcpy`.
 const _: () = assert!(size_of::<LockedSlots<'static>>() <= 128);
 
-/// Held by a command that locks several slots. Commands lock their slots in ascending order, so that two of them cannot
-/// block each other. A script locks slots in any order while it runs, so no other command may hold one slot and wait
-/// for another meanwhile.
+/// Held by a command that locks several slots. Commands lock their slots in ascending order, so that two of
+/// them cannot block each other. A script locks slots in any order while it runs, so no other command may
+/// hold one slot and wait for another meanwhile.
 enum MultiSlotLock<'a> {
     /// The command holds at most one slot.
     None,
@@ -118,13 +121,15 @@ enum MultiSlotLock<'a> {
 pub enum NotHeld {
     /// This node does not serve it.
     NotServed,
-    /// Another command may be waiting for a slot that this one holds. Or the slot is being handed over to another shard: a command waits for the end
-    /// of that by being run again, but this one has changed something.
+    /// Another command may be waiting for a slot that this one holds. Or the slot is being handed over to
+    /// another shard: a command waits for the end of that by being run again, but this one has changed
+    /// something.
     Busy,
 }
 
 impl Slots {
-    /// Whether [`Self::lock`], or [`Self::lock_for_script`], would get all these slots without waiting, as of now.
+    /// Whether [`Self::lock`], or [`Self::lock_for_script`], would get all these slots without waiting, as of
+    /// now.
     pub fn are_unlocked(&self, ids: &[SlotId], for_script: bool) -> bool {
         let is_multi_slot_lock_free = match for_script {
             true => self.multi_slot_lock.try_write().is_some(),
@@ -133,7 +138,8 @@ impl Slots {
         is_multi_slot_lock_free && ids.iter().all(|id| self.slots[id.index()].try_lock().is_some())
     }
 
-    /// Locks the slots for one command that runs at wall-clock time `now_ms`. `ids` must be ascending, without duplicates.
+    /// Locks the slots for one command that runs at wall-clock time `now_ms`. `ids` must be ascending,
+    /// without duplicates.
     pub fn lock<'a>(
         &'a self,
         ids: &[SlotId],
@@ -162,8 +168,8 @@ impl Slots {
         set
     }
 
-    /// As [`Self::lock`], for a script, which may lock more slots while it runs ([`LockedSlots::hold`]). Meanwhile no other
-    /// command holds more than one slot.
+    /// As [`Self::lock`], for a script, which may lock more slots while it runs ([`LockedSlots::hold`]).
+    /// Meanwhile no other command holds more than one slot.
     pub fn lock_for_script<'a>(
         &'a self,
         ids: &[SlotId],
@@ -229,8 +235,8 @@ impl<'a> LockedSlots<'a> {
 }
 
 impl LockedSlots<'_> {
-    /// A command begins. The subscriber attributes the changes that follow to it. If the log's disk has no space for them, they are refused
-    /// ([`Self::take_refusal`]).
+    /// A command begins. The subscriber attributes the changes that follow to it. If the log's disk has no
+    /// space for them, they are refused ([`Self::take_refusal`]).
     #[inline]
     pub fn begin(&mut self, request: &[&[u8]]) {
         self.may_refuse = true;
@@ -316,7 +322,8 @@ impl LockedSlots<'_> {
         self.lookups.get()
     }
 
-    /// When `key` expires, in milliseconds since 1970; `None` when it does not expire, is missing or has expired.
+    /// When `key` expires, in milliseconds since 1970; `None` when it does not expire, is missing or has
+    /// expired.
     pub fn expiry_ms(&self, key: &[u8]) -> Option<u64> {
         self.keyspace(key).expiry_ms(key).filter(|&at_ms| at_ms > self.now_ms)
     }
@@ -334,9 +341,9 @@ impl LockedSlots<'_> {
         keys.collect_expired_fields(self.now_ms, limit, out);
     }
 
-    /// Runs `work` on a slot's keys, as clients see them. A slot that is not held is locked for the duration of `work`.
-    /// A command that holds slots may visit only those, unless it is a script; otherwise two commands could block each
-    /// other.
+    /// Runs `work` on a slot's keys, as clients see them. A slot that is not held is locked for the duration
+    /// of `work`. A command that holds slots may visit only those, unless it is a script; otherwise two
+    /// commands could block each other.
     pub fn visit<R>(&self, id: SlotId, work: impl FnOnce(&Keyspace) -> R) -> R {
         match self.position(id) {
             Some(position) => work(self.held[position].slot.visible_keys(self.database)),
@@ -370,7 +377,8 @@ impl LockedSlots<'_> {
         self.may_change = self.slots.are_open_to_commands();
     }
 
-    /// A number that depends only on what the slot's databases hold. A slot that is not held is locked meanwhile.
+    /// A number that depends only on what the slot's databases hold. A slot that is not held is locked
+    /// meanwhile.
     pub fn digest(&self, id: SlotId) -> u64 {
         match self.position(id) {
             Some(position) => self.held[position].slot.digest(),
@@ -378,12 +386,14 @@ impl LockedSlots<'_> {
         }
     }
 
-    /// Locks one more slot. Returns `false` when another command may be waiting for one that this command holds; see [`Self::hold_if`].
+    /// Locks one more slot. Returns `false` when another command may be waiting for one that this command
+    /// holds; see [`Self::hold_if`].
     pub fn hold(&mut self, id: SlotId) -> bool {
         self.hold_if(id, || true).is_ok()
     }
 
-    /// Locks one more slot, if this node serves it. `is_served` is asked when the slot is locked, after which the answer stays the same.
+    /// Locks one more slot, if this node serves it. `is_served` is asked when the slot is locked, after which
+    /// the answer stays the same.
     ///
     /// # Errors
     /// Why the slot is not held. The others still are.
@@ -406,20 +416,22 @@ impl LockedSlots<'_> {
         self.scratch.records[place..=last].rotate_right(1);
         self.held.insert(place, added);
         if !self.may_hold_any() {
-            // This is the command's first slot. [`Slots::close_to_commands`] did not wait for this command if it ran before this lock.
+            // This is the command's first slot. [`Slots::close_to_commands`] did not wait for this command if
+            // it ran before this lock.
             self.may_change = self.slots.are_open_to_commands();
         }
         self.may_change &= !makes_commands_wait;
         Ok(())
     }
 
-    /// Whether the command may lock slots in any order: it has begun as a script ([`Slots::lock_for_script`]), or has come to a second slot since.
+    /// Whether the command may lock slots in any order: it has begun as a script
+    /// ([`Slots::lock_for_script`]), or has come to a second slot since.
     pub fn may_hold_any(&self) -> bool {
         matches!(self.multi_slot_lock, MultiSlotLock::Exclusive(_))
     }
 
-    /// Gets the lock for [`Self::may_hold_any`] while the command holds slots. It does not wait for long, because the command that has the lock may
-    /// be waiting for one of these slots.
+    /// Gets the lock for [`Self::may_hold_any`] while the command holds slots. It does not wait for long,
+    /// because the command that has the lock may be waiting for one of these slots.
     fn lock_multi_slot_lock(&mut self) -> bool {
         const PATIENCE: Duration = Duration::from_millis(100);
         if !self.may_hold_any() {
@@ -436,14 +448,15 @@ impl LockedSlots<'_> {
         self.held.iter().map(|held| held.slot.newest_lsn).max().unwrap_or_default()
     }
 
-    /// How many times the log was truncated or replaced so far; see [`Positions::truncations`](crate::log::Positions::truncations).
+    /// How many times the log was truncated or replaced so far; see
+    /// [`Positions::truncations`](crate::log::Positions::truncations).
     pub fn truncations(&self) -> u64 {
         self.log.positions().truncations()
     }
 
-    /// A number greater than all that any master of any shard has given for the slot of `key`. It consists of the epoch
-    /// and the number of the slot's next record, which the caller has to write. A restart does not always begin a new
-    /// epoch, so that record has to be durable before a client sees the number.
+    /// A number greater than all that any master of any shard has given for the slot of `key`. It consists of
+    /// the epoch and the number of the slot's next record, which the caller has to write. A restart does not
+    /// always begin a new epoch, so that record has to be durable before a client sees the number.
     pub fn fencing_token(&self, key: &[u8]) -> i64 {
         let slot = &self.held[self.position_of_key(key)].slot;
         slot_moves::next_token(slot.keyspace(DatabaseId::SYSTEM), slot.sequence, self.log.epoch())
@@ -460,7 +473,8 @@ impl LockedSlots<'_> {
         self.position(id).map_or(MoveState::None, |position| self.held[position].slot.move_state)
     }
 
-    /// Whether a held slot is coming in from another shard. A command that holds others, too, takes it as empty.
+    /// Whether a held slot is coming in from another shard. A command that holds others, too, takes it as
+    /// empty.
     pub fn has_arriving(&self) -> bool {
         self.held.iter().any(|held| held.slot.move_state == MoveState::Arriving)
     }
@@ -482,7 +496,8 @@ impl Drop for LockedSlots<'_> {
             !self.has_changes || std::thread::panicking(),
             "a command changed slots and did not commit"
         );
-        // Blocked clients that the command did not serve stay blocked. Their keys' next change is reported again.
+        // Blocked clients that the command did not serve stay blocked. Their keys' next change is reported
+        // again.
         while self.take_changed_key().is_some() {}
         if self.has_changes {
             self.scratch.records.iter_mut().for_each(SlotRecords::clear);

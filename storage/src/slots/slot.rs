@@ -16,18 +16,22 @@ use crate::slot_copy::{CopyNumber, EmitOfSlot, SlotCopies, Stepped};
 use crate::slot_moves::{self, MoveNote};
 use crate::watch::{WatchFlag, Watchers};
 
-/// Whether and how a slot moves between two shards. Only the masters know it, in memory. What replicas have to know, and what has to survive a
-/// master, is kept as a note among the slot's data ([`crate::slot_moves`]).
+/// Whether and how a slot moves between two shards. Only the masters know it, in memory. What replicas have
+/// to know, and what has to survive a master, is kept as a note among the slot's data
+/// ([`crate::slot_moves`]).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum MoveState {
     /// The slot is not moving.
     #[default]
     None,
-    /// The slot's data are coming in from another shard. Clients do not see them, and they are neither expired nor evicted.
+    /// The slot's data are coming in from another shard. Clients do not see them, and they are neither
+    /// expired nor evicted.
     Arriving,
-    /// All of the slot's data are here. Whether the slot becomes this shard's is being decided; commands for it wait.
+    /// All of the slot's data are here. Whether the slot becomes this shard's is being decided; commands for
+    /// it wait.
     ArrivedUndecided,
-    /// All of the slot's data are at another shard, or on their way there. The slot's owner is being decided; commands for it wait.
+    /// All of the slot's data are at another shard, or on their way there. The slot's owner is being decided;
+    /// commands for it wait.
     Leaving,
 }
 
@@ -37,8 +41,8 @@ impl MoveState {
         matches!(self, Self::Arriving | Self::ArrivedUndecided)
     }
 
-    /// Whether a command that holds the slot, alone or among others, has to wait. A command over many slots does not
-    /// wait for a slot that is coming in: it takes that slot as empty.
+    /// Whether a command that holds the slot, alone or among others, has to wait. A command over many slots
+    /// does not wait for a slot that is coming in: it takes that slot as empty.
     pub(super) fn makes_commands_wait(self, is_alone: bool) -> bool {
         match self {
             Self::None => false,
@@ -59,11 +63,12 @@ pub struct Slot {
     pub(super) sequence: SlotSequence,
     /// End of the slot's newest record. A reply that shows the slot's state waits for this LSN.
     pub(super) newest_lsn: Lsn,
-    /// Where the oldest record begins that no checkpoint image covers, or below that, plus one. `None` while an image has everything.
+    /// Where the oldest record begins that no checkpoint image covers, or below that, plus one. `None` while
+    /// an image has everything.
     unimaged_from: Option<NonZeroU64>,
     pub(super) move_state: MoveState,
-    /// The slot's note decides whether its keys are hidden. It does unless this node, as master, has just taken the slot over: then the note is only
-    /// not deleted yet.
+    /// The slot's note decides whether its keys are hidden. It does unless this node, as master, has just
+    /// taken the slot over: then the note is only not deleted yet.
     pub(super) heeds_note: bool,
     /// Something in [`DatabaseId::SYSTEM`] has changed since the last [`Self::take_system_change`].
     has_system_change: bool,
@@ -124,7 +129,8 @@ impl Slot {
         self.others.as_ref()?.get(&id)
     }
 
-    /// The slot's keys in a database, as clients see them: none while the slot is coming in from another shard.
+    /// The slot's keys in a database, as clients see them: none while the slot is coming in from another
+    /// shard.
     pub fn visible_keys(&self, database: DatabaseId) -> &Keyspace {
         if self.is_hidden() { no_keys() } else { self.keyspace(database) }
     }
@@ -145,8 +151,8 @@ impl Slot {
         self.move_state
     }
 
-    /// Whether the slot holds keys of clients. [`DatabaseId::SYSTEM`] does not count: it has the node's own data, as
-    /// function libraries and notes.
+    /// Whether the slot holds keys of clients. [`DatabaseId::SYSTEM`] does not count: it has the node's own
+    /// data, as function libraries and notes.
     pub fn holds_keys(&self) -> bool {
         self.databases().any(|(id, keys)| id != DatabaseId::SYSTEM && !keys.is_empty())
     }
@@ -207,8 +213,9 @@ impl Slot {
         bytes_of(&self.first) + others.map_or(0, |others| others.values().map(bytes_of).sum::<usize>())
     }
 
-    /// Counts the slot's keys in `totals`, one for each database, as they are now. Returns by how many bytes the slot has grown
-    /// since the last call. While an image is being loaded, nothing is counted; keys that clients do not see count only as memory.
+    /// Counts the slot's keys in `totals`, one for each database, as they are now. Returns by how many bytes
+    /// the slot has grown since the last call. While an image is being loaded, nothing is counted; keys that
+    /// clients do not see count only as memory.
     pub(super) fn recount(&mut self, totals: &[DatabaseCounts]) -> i64 {
         let are_counted = !self.is_loading && !self.is_hidden();
         self.first.recount(&totals[0], are_counted);
@@ -255,7 +262,8 @@ impl Slot {
         }
     }
 
-    /// Replaces the slot's state by an image as of `sequence`. All keys are removed; the image's keys follow by [`Self::load_entry`].
+    /// Replaces the slot's state by an image as of `sequence`. All keys are removed; the image's keys follow
+    /// by [`Self::load_entry`].
     pub fn begin_load(&mut self, sequence: SlotSequence, newest_lsn: Lsn) {
         self.first.keys = Keyspace::default();
         self.has_system_change |= !self.keyspace(DatabaseId::SYSTEM).is_empty();
@@ -282,7 +290,8 @@ impl Slot {
         }
     }
 
-    /// Loads one key of an image. `value` is in the value format; with `is_more` it is a further part of the key's value.
+    /// Loads one key of an image. `value` is in the value format; with `is_more` it is a further part of the
+    /// key's value.
     ///
     /// # Errors
     /// When `value` cannot be decoded.

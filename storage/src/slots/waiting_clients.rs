@@ -46,8 +46,8 @@ impl LockedSlots<'_> {
         watchers.is_some_and(|watchers| watchers.is_deletion_awaited(key))
     }
 
-    /// The next key that this command has changed and on which clients are blocked, with its database, in the order of
-    /// the changes. The caller serves those clients.
+    /// The next key that this command has changed and on which clients are blocked, with its database, in the
+    /// order of the changes. The caller serves those clients.
     #[inline]
     pub fn take_changed_key(&mut self) -> Option<(DatabaseId, Box<[u8]>)> {
         // Nearly no command has one.

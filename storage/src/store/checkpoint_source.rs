@@ -1,4 +1,5 @@
-//! What a checkpoint pass needs of the store: the changed slots, and the assurance that an image covers nothing that can be taken back.
+//! What a checkpoint pass needs of the store: the changed slots, and the assurance that an image covers
+//! nothing that can be taken back.
 
 use std::cell::OnceCell;
 use std::time::Duration;
@@ -28,7 +29,8 @@ pub(super) struct Source<'s> {
     log_bytes: OnceCell<u64>,
 }
 
-/// How long a checkpoint waits until the in-sync replicas have the log. Then it fails, and another one is tried later.
+/// How long a checkpoint waits until the in-sync replicas have the log. Then it fails, and another one is
+/// tried later.
 const COMMIT_MS_MAX: u64 = 10_000;
 /// The same while the node stops: its replicas may be stopping, too, and its log has everything.
 const COMMIT_MS_MAX_AT_STOP: u64 = 1000;
@@ -50,8 +52,8 @@ impl<'s> Source<'s> {
         Self { must_be_committed: false, ..Self::new(store) }
     }
 
-    /// Waits until the log up to `lsn` is committed. An image must not cover records that a failover can truncate,
-    /// because the whole data would then have to be copied from the new master.
+    /// Waits until the log up to `lsn` is committed. An image must not cover records that a failover can
+    /// truncate, because the whole data would then have to be copied from the new master.
     fn wait_until_committed(&self, lsn: Lsn) -> Result<(), String> {
         if sabotage::is_on(Switch::TruncatedBelowImages) {
             return Ok(());
@@ -65,7 +67,8 @@ impl<'s> Source<'s> {
                 COMMIT_MS_MAX
             }
         };
-        // In a simulated world the caller may be unable to wait. Images can then cover too much; this is found when the log is truncated.
+        // In a simulated world the caller may be unable to wait. Images can then cover too much; this is
+        // found when the log is truncated.
         while threads::may_sleep() && positions.committed_lsn() < lsn {
             if positions.truncations() != self.truncations {
                 break;
@@ -105,11 +108,13 @@ impl SlotSource for Source<'_> {
 
     fn log_growth(&self, since: Lsn) -> (u64, u64) {
         if self.store.is_disk_short() {
-            // Only this pass can free log, and until it ends it uses the space that writes need: it does not rest.
+            // Only this pass can free log, and until it ends it uses the space that writes need: it does not
+            // rest.
             return (1, 0);
         }
         let limit = *self.log_bytes.get_or_init(|| self.store.log_bytes_per_checkpoint());
-        // Half of the log after which the next checkpoint is due, because what is written during this pass counts towards the next one.
+        // Half of the log after which the next checkpoint is due, because what is written during this pass
+        // counts towards the next one.
         let bound = if limit > 0 { limit / 2 } else { StoreConfig::default().checkpoint_log_size };
         (self.store.log.positions().written_lsn().0.saturating_sub(since.0), bound)
     }

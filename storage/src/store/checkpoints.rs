@@ -33,17 +33,20 @@ pub struct CheckpointStats {
 }
 
 impl Store {
-    /// Makes a checkpoint: images of all slots that have changed. Then removes the log below them, except for what replicas need.
+    /// Makes a checkpoint: images of all slots that have changed. Then removes the log below them, except for
+    /// what replicas need.
     ///
     /// # Errors
-    /// When a checkpoint is running already, or something cannot be made durable. Nothing is removed from the log then.
+    /// When a checkpoint is running already, or something cannot be made durable. Nothing is removed from the
+    /// log then.
     pub fn checkpoint(&self) -> Result<PassReport, PassError> {
         let _maintaining = self.maintaining.try_lock().ok_or(PassError::Running)?;
         if !self.is_complete() {
             return Err(PassError::Incomplete);
         }
         let is_full = self.log.health() == LogHealth::NoSpace;
-        // The checkpoint will free space on the log's disk, so it may use the reserve that is kept for a full disk.
+        // The checkpoint will free space on the log's disk, so it may use the reserve that is kept for a full
+        // disk.
         let lent = is_full.then(|| self.log.lend_reserve());
         if let Some(Err(error)) = &lent {
             tracing::warn!(%error, "the space kept for a full disk could not be used for a checkpoint");
@@ -84,8 +87,8 @@ impl Store {
         }
     }
 
-    /// After a failed checkpoint the next one waits, each time twice as long, between 5 s and 5 minutes: without free
-    /// space it would fail again at once.
+    /// After a failed checkpoint the next one waits, each time twice as long, between 5 s and 5 minutes:
+    /// without free space it would fail again at once.
     fn pause_checkpoints(&self, has_failed: bool) {
         const PAUSE_MS: std::ops::RangeInclusive<u64> = 5000..=300_000;
         let mut pause = self.checkpoint_pause.lock();
@@ -95,7 +98,8 @@ impl Store {
         *pause = CheckpointPause { length_ms, until_ms: clock::monotonic_ms() + length_ms, is_full };
     }
 
-    /// Whether the pause lasts. It ends when the disk has become full since it began, because only a checkpoint can free log then.
+    /// Whether the pause lasts. It ends when the disk has become full since it began, because only a
+    /// checkpoint can free log then.
     fn is_pausing(&self) -> bool {
         let pause = self.checkpoint_pause.lock();
         let is_news = !pause.is_full && self.log.health() == LogHealth::NoSpace;
@@ -112,7 +116,8 @@ impl Store {
         self.checkpoint_log_size.load(Ordering::Relaxed) > 0
     }
 
-    /// Makes checkpoints, including the running one, work at full speed instead of giving way to commands, because the node is stopping.
+    /// Makes checkpoints, including the running one, work at full speed instead of giving way to commands,
+    /// because the node is stopping.
     pub fn run_checkpoints_at_full_speed(&self) {
         self.checkpointer.pace().run_at_full_speed();
     }
@@ -143,9 +148,9 @@ impl Store {
         oldest
     }
 
-    /// Whether another checkpoint is due: the log has grown enough since the last one, or its disk is full. Never due
-    /// while a master's data are being copied, or while nothing is committed because the master is not known: a
-    /// checkpoint is neither possible nor needed then.
+    /// Whether another checkpoint is due: the log has grown enough since the last one, or its disk is full.
+    /// Never due while a master's data are being copied, or while nothing is committed because the master is
+    /// not known: a checkpoint is neither possible nor needed then.
     pub fn checkpoint_is_due(&self) -> bool {
         let configured = self.checkpoint_log_size.load(Ordering::Relaxed);
         let log_bytes = || self.checkpoint_stats().log_bytes_since;
@@ -158,7 +163,8 @@ impl Store {
                 || log_bytes() > configured && log_bytes() > self.log_bytes_per_checkpoint())
     }
 
-    /// Free bytes on the log's disk, and how many of them the next checkpoint needs if it has to write images of all data.
+    /// Free bytes on the log's disk, and how many of them the next checkpoint needs if it has to write images
+    /// of all data.
     ///
     /// # Errors
     /// When the operating system does not say how much is free.
@@ -167,7 +173,8 @@ impl Store {
         Ok((free_bytes, self.slots.memory_bytes() + self.bytes_kept_for_log()))
     }
 
-    /// What a checkpoint leaves free for the log's next segment: the size of all images, or of the segment, whichever is less.
+    /// What a checkpoint leaves free for the log's next segment: the size of all images, or of the segment,
+    /// whichever is less.
     pub(super) fn bytes_kept_for_log(&self) -> u64 {
         self.log.segment_size().min(self.slots.memory_bytes() + (1 << 20))
     }

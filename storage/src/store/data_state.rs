@@ -9,8 +9,9 @@ pub(super) enum DataState {
     Complete,
     /// A copy of a master's data has begun, or has to begin.
     Copying,
-    /// The start found damaged images, and the slots are empty, although the log says otherwise; or the data are from before the node's last start
-    /// and may lack acknowledged writes. The node must neither lead nor follow.
+    /// The start found damaged images, and the slots are empty, although the log says otherwise; or the data
+    /// are from before the node's last start and may lack acknowledged writes. The node must neither lead nor
+    /// follow.
     Damaged,
     /// As `Copying`; the copy replaces damaged images.
     ReplacingDamaged,

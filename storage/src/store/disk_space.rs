@@ -1,5 +1,5 @@
-//! Makes writes wait when the log grows faster than checkpoints free it. A checkpoint needs space for its images before it can free log. If
-//! writes took that space, no checkpoint could free anything any more.
+//! Makes writes wait when the log grows faster than checkpoints free it. A checkpoint needs space for its
+//! images before it can free log. If writes took that space, no checkpoint could free anything any more.
 
 use std::sync::atomic::Ordering;
 
@@ -59,8 +59,8 @@ impl Store {
         }
     }
 
-    /// Whether writes wait for a checkpoint, or are refused because the disk is full. The checkpoint does not rest then, and keeps nothing
-    /// free for the log.
+    /// Whether writes wait for a checkpoint, or are refused because the disk is full. The checkpoint does not
+    /// rest then, and keeps nothing free for the log.
     pub(super) fn is_disk_short(&self) -> bool {
         self.disk_decision.waits_until_ms.load(Ordering::Relaxed) > 0
             || self.log.health() == LogHealth::NoSpace

@@ -27,14 +27,16 @@ pub(super) enum Decision {
 }
 
 impl DiskUse {
-    /// Free space at which writes need not wait: for the images, the log's next segment, and writes that are on their way.
+    /// Free space at which writes need not wait: for the images, the log's next segment, and writes that are
+    /// on their way.
     pub(super) fn wanted(&self) -> u64 {
         self.images + 2 * self.segment
     }
 
     /// `has_failed`: the newest checkpoint has failed, and the next one is not due yet.
     pub(super) fn decide(&self, has_failed: bool) -> Decision {
-        // A checkpoint writes up to all images again. So it has to be worth it, or on a small disk each write would wait for one.
+        // A checkpoint writes up to all images again. So it has to be worth it, or on a small disk each write
+        // would wait for one.
         let is_worth_it = self.log > self.segment.max(self.images / 4);
         match self.free < self.wanted() && is_worth_it {
             false => Decision::Run,
@@ -49,7 +51,8 @@ impl DiskUse {
 pub(super) struct NewestDecision {
     /// Writes go on while the log ends below this LSN. Then the decision is made again.
     pub(super) holds_up_to: AtomicU64,
-    /// 0 while writes go on. Otherwise they wait, and the decision is made again at this time, on the monotonic clock in ms.
+    /// 0 while writes go on. Otherwise they wait, and the decision is made again at this time, on the
+    /// monotonic clock in ms.
     pub(super) waits_until_ms: AtomicU64,
 }
 

@@ -70,13 +70,14 @@ pub enum SendImageError {
 }
 
 impl Store {
-    /// Makes an image of one slot as of now, for a replica's full copy. Gives it to `send` in pieces of whole chunks as
-    /// they are made, so that neither node has to wait for the whole image of a large slot. `send` returns whether the
-    /// receiver wants more. When the slot is emptied meanwhile, its image begins anew with the first chunk.
+    /// Makes an image of one slot as of now, for a replica's full copy. Gives it to `send` in pieces of whole
+    /// chunks as they are made, so that neither node has to wait for the whole image of a large slot. `send`
+    /// returns whether the receiver wants more. When the slot is emptied meanwhile, its image begins anew
+    /// with the first chunk.
     ///
     /// # Errors
-    /// When the log has failed: the slot may then hold changes that the log does not have, and no other node may see
-    /// these. When `send` returned `false`.
+    /// When the log has failed: the slot may then hold changes that the log does not have, and no other node
+    /// may see these. When `send` returned `false`.
     pub fn send_image(
         &self,
         slot: SlotId,
@@ -89,7 +90,8 @@ impl Store {
                 return Ok(());
             }
             if is_first {
-                // If this process were killed, records that are not written yet would be lost here while the replica had their effect.
+                // If this process were killed, records that are not written yet would be lost here while the
+                // replica had their effect.
                 self.log.write_up_to(self.slots.with(slot, |slot| slot.newest_lsn()))?;
                 self.check_log()?;
             }
@@ -103,9 +105,9 @@ impl Store {
         send_chunks(builder)
     }
 
-    /// Removes all data and makes this node, as `node`, an empty member of `shard`, whose log it will receive from
-    /// `first_lsn` on. The old log is kept in the log's set-aside folder. The data count as incomplete until
-    /// [`Store::mark_complete`]. After a crash before that, the next start removes the partial data.
+    /// Removes all data and makes this node, as `node`, an empty member of `shard`, whose log it will receive
+    /// from `first_lsn` on. The old log is kept in the log's set-aside folder. The data count as incomplete
+    /// until [`Store::mark_complete`]. After a crash before that, the next start removes the partial data.
     ///
     /// # Errors
     /// When the directory cannot be changed. The log may be poisoned then.
@@ -121,8 +123,8 @@ impl Store {
         self.start_over((node, shard), first_lsn, history, keeps_all)
     }
 
-    /// As [`Store::restart_as_empty_member`], for a node that leaves its shard and its cluster. Its data are set aside as a data directory of their
-    /// own: no other node may have them.
+    /// As [`Store::restart_as_empty_member`], for a node that leaves its shard and its cluster. Its data are
+    /// set aside as a data directory of their own: no other node may have them.
     ///
     /// # Errors
     /// As [`Store::restart_as_empty_member`].
@@ -165,7 +167,8 @@ impl Store {
         Ok(())
     }
 
-    /// The cluster knows a later start of this node, `recorded`, than these data are from. They count as damaged from now on.
+    /// The cluster knows a later start of this node, `recorded`, than these data are from. They count as
+    /// damaged from now on.
     ///
     /// # Errors
     /// When the data directory's header cannot be written.
@@ -175,10 +178,11 @@ impl Store {
         Ok(())
     }
 
-    /// Whether the log was given up ([`crate::repair::salvage`]) and the new one is still empty: any member of the shard that
-    /// has a record has more than this node.
+    /// Whether the log was given up ([`crate::repair::salvage`]) and the new one is still empty: any member
+    /// of the shard that has a record has more than this node.
     pub fn has_abandoned_log(&self) -> bool {
-        // Hardly any log has no epoch. Of the others `first_lsn` is not asked, because it waits for a write that hangs.
+        // Hardly any log has no epoch. Of the others `first_lsn` is not asked, because it waits for a write
+        // that hangs.
         self.log.epoch() == Epoch::ZERO && {
             let first_lsn = self.log.first_lsn();
             was_started_over(first_lsn) && self.log.end().lsn == first_lsn
@@ -193,8 +197,8 @@ impl Store {
     /// Loads the next chunk of a full copy into its slot and stores it in the image file.
     ///
     /// # Errors
-    /// When the chunk is damaged, of another shard, or cannot be stored. The slot is incomplete then; images received
-    /// before it stay valid.
+    /// When the chunk is damaged, of another shard, or cannot be stored. The slot is incomplete then; images
+    /// received before it stay valid.
     pub fn receive_image(
         &self,
         receiver: &mut ImageReceiver,
@@ -221,8 +225,8 @@ impl Store {
         }
     }
 
-    /// Ends the images of a full copy: makes them durable, and notes that they cover everything below the log's
-    /// beginning. The data are complete once the log reaches the newest image's LSN.
+    /// Ends the images of a full copy: makes them durable, and notes that they cover everything below the
+    /// log's beginning. The data are complete once the log reaches the newest image's LSN.
     ///
     /// # Errors
     /// When they cannot be made durable.
@@ -233,13 +237,15 @@ impl Store {
         Ok(())
     }
 
-    /// Notes durably that log and images have the shard's complete data: there was nothing to copy, or the copy is complete.
+    /// Notes durably that log and images have the shard's complete data: there was nothing to copy, or the
+    /// copy is complete.
     ///
     /// # Errors
     /// When the note cannot be made durable.
     ///
     /// # Panics
-    /// When the images were damaged and have not been replaced. That is a bug: a node with such data must neither lead nor follow.
+    /// When the images were damaged and have not been replaced. That is a bug: a node with such data must
+    /// neither lead nor follow.
     pub fn mark_complete(&self) -> Result<(), StoreError> {
         assert!(!self.is_damaged(), "images are damaged, so the data cannot be marked as complete");
         self.directory.mark_complete()?;
@@ -249,17 +255,18 @@ impl Store {
         Ok(())
     }
 
-    /// Makes the data of an unfinished copy this node's complete data, durably, because the node is to become the
-    /// master with them. Some of the received images are only in memory, and all of them are ahead of the log. So new
-    /// images are made of all slots, and the log begins anew after the newest record that any slot has. After a crash
-    /// before the end, the next start removes everything.
+    /// Makes the data of an unfinished copy this node's complete data, durably, because the node is to become
+    /// the master with them. Some of the received images are only in memory, and all of them are ahead of the
+    /// log. So new images are made of all slots, and the log begins anew after the newest record that any
+    /// slot has. After a crash before the end, the next start removes everything.
     ///
     /// # Errors
     /// When the directory cannot be changed or the images cannot be made. The data count as incomplete then.
     pub fn keep_unfinished_copy(&self) -> Result<(), StoreError> {
         {
             let _maintaining = self.maintaining.lock();
-            // Another thread may still apply what the old master sent. A record that reached a slot later would be in no log.
+            // Another thread may still apply what the old master sent. A record that reached a slot later
+            // would be in no log.
             let _applying = self.applying.lock();
             let mut received = self.receiving.lock();
             // What could not be applied goes with the old log.
@@ -274,7 +281,8 @@ impl Store {
                 })
             });
             let first_lsn = newest.fold(self.log.end().lsn, Lsn::max);
-            // The new log has none of the master's epochs, because no other member's log has the same data at the same place.
+            // The new log has none of the master's epochs, because no other member's log has the same data at
+            // the same place.
             self.log.reset(self.shard_id(), first_lsn, Vec::new())?;
             self.limit_set_aside();
             self.checkpointer.run(&Source::uncommitted(self))?;

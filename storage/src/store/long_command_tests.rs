@@ -1,5 +1,5 @@
-//! Tests of commands that change more than one record can hold. Their records form a group, which a restart or a
-//! replica applies as a whole or not at all.
+//! Tests of commands that change more than one record can hold. Their records form a group, which a restart
+//! or a replica applies as a whole or not at all.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,7 +28,8 @@ fn open(path: &Path) -> Arc<Store> {
     Store::open(path, config).unwrap().0
 }
 
-/// Runs a transaction that copies a set of 30 KB three times from one slot to another, and changes a third slot.
+/// Runs a transaction that copies a set of 30 KB three times from one slot to another, and changes a third
+/// slot.
 fn copy_three_times(store: &Store) {
     let from: Bin<'_> = b"from".into();
     let members: Vec<String> = (0..1000).map(|number| format!("member number {number:012}")).collect();
@@ -123,7 +124,8 @@ fn a_group_longer_than_a_message_is_applied_when_all_pieces_have_arrived() {
     replica.restart_as_empty_member(replica.node_id(), master.shard_id(), Lsn::ZERO, Vec::new()).unwrap();
     copy_three_times(&master);
     let end = master.log().end().lsn;
-    // In the first round the connection breaks within a group. In the second round the master begins again at the replica's end.
+    // In the first round the connection breaks within a group. In the second round the master begins again at
+    // the replica's end.
     for stop_within in [true, false] {
         let (mut at, mut within, mut pieces) = (replica.log().end().lsn, false, 0);
         while at < end && !(stop_within && pieces == 3) {
@@ -146,7 +148,8 @@ fn a_group_longer_than_a_message_is_applied_when_all_pieces_have_arrived() {
     assert_eq!((replica.log().end().lsn, replica.digest()), (end, master.digest()));
 }
 
-/// Run it by hand; it takes some seconds on a quiet machine: `cargo test -p holdfast-storage --lib -- --ignored three_copies`.
+/// Run it by hand; it takes some seconds on a quiet machine:
+/// `cargo test -p holdfast-storage --lib -- --ignored three_copies`.
 #[test]
 #[ignore = "takes 5 GB of memory and 3 GB of disk"]
 fn three_copies_of_360_mb_in_one_transaction_survive_a_restart_and_reach_a_replica() {

@@ -1,4 +1,5 @@
-//! Tests of a replica whose client holds a slot for long, as with SMEMBERS of a very large set. Meanwhile the master's log arrives.
+//! Tests of a replica whose client holds a slot for long, as with SMEMBERS of a very large set. Meanwhile the
+//! master's log arrives.
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -48,8 +49,8 @@ impl Shard {
         assert_eq!(self.replica.append_received(from, &bytes).unwrap(), end);
     }
 
-    /// As [`Self::send`], while a client of the replica holds the slot of `key`. Returns whether the log had arrived before the client released the
-    /// slot, for which it waits until then or for `patience`.
+    /// As [`Self::send`], while a client of the replica holds the slot of `key`. Returns whether the log had
+    /// arrived before the client released the slot, for which it waits until then or for `patience`.
     fn send_during_read(&self, key: &str, patience: Duration) -> bool {
         let mut scratch = Scratch::default();
         let read = self.replica.lock(&[SlotId::of_key(key.as_bytes())], 1, &mut scratch);

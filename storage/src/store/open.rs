@@ -40,17 +40,20 @@ pub struct Restart {
 }
 
 impl Store {
-    /// Opens the data of a directory, or creates it: loads the images, then replays the log from where they end.
+    /// Opens the data of a directory, or creates it: loads the images, then replays the log from where they
+    /// end.
     ///
     /// # Errors
-    /// When anything in it is damaged, missing, of another shard or of a newer version. The message names file, offset and slot.
+    /// When anything in it is damaged, missing, of another shard or of a newer version. The message names
+    /// file, offset and slot.
     pub fn open(root: &Path, config: StoreConfig) -> Result<(Arc<Self>, Restart), StoreError> {
         Self::open_with(root, config, false)
     }
 
-    /// Opens the data of a directory whose images are damaged, missing or cut. The log is complete and says how far this node was. The
-    /// slots are empty, and the data count as incomplete until they were copied from another member of the shard
-    /// ([`Store::restart_as_empty_member`] begins that). This state is not stored: the next start finds the damage again.
+    /// Opens the data of a directory whose images are damaged, missing or cut. The log is complete and says
+    /// how far this node was. The slots are empty, and the data count as incomplete until they were copied
+    /// from another member of the shard ([`Store::restart_as_empty_member`] begins that). This state is not
+    /// stored: the next start finds the damage again.
     ///
     /// # Errors
     /// As [`Store::open`], except for damaged images.
@@ -64,8 +67,8 @@ impl Store {
         Ok((store, restart))
     }
 
-    /// Opens the data of a directory that is older than its node's last start. They are kept, but count as damaged until they were copied from
-    /// another member of the shard, as with [`Self::open_damaged`].
+    /// Opens the data of a directory that is older than its node's last start. They are kept, but count as
+    /// damaged until they were copied from another member of the shard, as with [`Self::open_damaged`].
     ///
     /// # Errors
     /// As [`Store::open`], except for damaged images.
@@ -130,7 +133,8 @@ impl Store {
         let (log, recovery) = opened?;
         directory.set_has_log()?;
         if recovery.set_aside.is_some() {
-            // Other members of the shard may have the records that are missing here, and may have acknowledged them.
+            // Other members of the shard may have the records that are missing here, and may have
+            // acknowledged them.
             directory.mark_log_incomplete()?;
         }
         let imaged = newest_imaged(&manifest);

@@ -23,18 +23,19 @@ pub enum ReceiveError {
     Replay(#[from] ReplayError),
 }
 
-/// How long received records wait for a slot before the log goes on without them. Hardly any command holds a slot for so long.
+/// How long received records wait for a slot before the log goes on without them. Hardly any command holds a
+/// slot for so long.
 const SLOT_PATIENCE: Duration = Duration::from_millis(20);
 
 impl Store {
-    /// Takes whole records that the master sent and that continue the log: writes them to the log, then applies them.
-    /// Returns the log's new end. When the last record's group continues in the master's next piece, the records wait
-    /// for it in memory, and the log's end does not move. When a command holds a slot for long, the records wait for
-    /// [`Self::apply_waiting`].
+    /// Takes whole records that the master sent and that continue the log: writes them to the log, then
+    /// applies them. Returns the log's new end. When the last record's group continues in the master's next
+    /// piece, the records wait for it in memory, and the log's end does not move. When a command holds a slot
+    /// for long, the records wait for [`Self::apply_waiting`].
     ///
     /// # Errors
-    /// When the records do not continue the log or cannot be written; nothing was taken then. When they contradict the
-    /// state; the node must then copy its data anew.
+    /// When the records do not continue the log or cannot be written; nothing was taken then. When they
+    /// contradict the state; the node must then copy its data anew.
     pub fn append_received(&self, at: Lsn, bytes: &[u8]) -> Result<Lsn, ReceiveError> {
         let is_full = self.receiving.lock().waiting.is_full();
         if is_full {
@@ -72,7 +73,8 @@ impl Store {
         appended
     }
 
-    /// Whether even a short next piece may cause long work: the master has sent the first part of a group of records, or records wait for a slot.
+    /// Whether even a short next piece may cause long work: the master has sent the first part of a group of
+    /// records, or records wait for a slot.
     pub fn may_take_long(&self) -> bool {
         let received = self.receiving.lock();
         !received.open_group.start_and_bytes().1.is_empty() || !received.waiting.is_empty()
@@ -104,13 +106,14 @@ impl Store {
         Ok(end)
     }
 
-    /// Whether received records are not in the slots yet: a command holds one of the slots, or the records contradict the state.
+    /// Whether received records are not in the slots yet: a command holds one of the slots, or the records
+    /// contradict the state.
     pub fn has_waiting_records(&self) -> bool {
         !self.receiving.lock().waiting.is_empty()
     }
 
-    /// Applies the records that wait for a slot, as soon as the slot is free. Meanwhile the master's log can go on. Call this on a thread that may
-    /// wait.
+    /// Applies the records that wait for a slot, as soon as the slot is free. Meanwhile the master's log can
+    /// go on. Call this on a thread that may wait.
     ///
     /// # Errors
     /// When the records contradict the state. The node must then copy its data anew.
@@ -124,8 +127,8 @@ impl Store {
         }
     }
 
-    /// Applies records of the log, which begin at `at`, from `offset` on. Ends early when a slot stays locked for longer than `patience`. Returns the
-    /// offset that it has reached.
+    /// Applies records of the log, which begin at `at`, from `offset` on. Ends early when a slot stays locked
+    /// for longer than `patience`. Returns the offset that it has reached.
     fn apply(
         &self,
         at: Lsn,

@@ -9,9 +9,9 @@ use crate::repair::scrub::{Scrub, ScrubStats};
 use crate::repair::sources::ByteSource;
 
 impl Store {
-    /// Verifies about `max_bytes` more of the log's segments and the images, and repairs damage: segments with bytes
-    /// that `from` provides, images from memory. Returns the number of verified bytes, and whether this step ended a
-    /// pass through everything.
+    /// Verifies about `max_bytes` more of the log's segments and the images, and repairs damage: segments
+    /// with bytes that `from` provides, images from memory. Returns the number of verified bytes, and whether
+    /// this step ended a pass through everything.
     pub fn scrub(&self, max_bytes: u64, from: &mut dyn ByteSource) -> (u64, bool) {
         let mut scrub = self.scrub.lock();
         if !self.is_complete() {
@@ -20,7 +20,8 @@ impl Store {
         }
         let step = scrub.step(&self.log, self.manifest(), max_bytes, from);
         if !step.slots_to_reimage.is_empty() {
-            // New images are made of all slots in a damaged file. The file is removed when no image in it is needed any more.
+            // New images are made of all slots in a damaged file. The file is removed when no image in it is
+            // needed any more.
             for &slot in &step.slots_to_reimage {
                 self.slots.with(slot, |slot| slot.mark_not_imaged());
             }
@@ -33,7 +34,8 @@ impl Store {
         (step.bytes, step.pass_done)
     }
 
-    /// Repairs the log at `lsn` at once, with bytes that `from` provides, because a reader found damage there.
+    /// Repairs the log at `lsn` at once, with bytes that `from` provides, because a reader found damage
+    /// there.
     ///
     /// # Errors
     /// When the damage could not be repaired, with the reason.

@@ -1,5 +1,5 @@
-//! Tests of the scrub of a whole store: it replaces damaged images from memory and repairs segments with another
-//! member's bytes, and it reports what could not be repaired.
+//! Tests of the scrub of a whole store: it replaces damaged images from memory and repairs segments with
+//! another member's bytes, and it reports what could not be repaired.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -110,7 +110,8 @@ fn an_image_damaged_anywhere_is_replaced_from_memory() {
     store.checkpoint().unwrap();
     let digest = store.digest();
     let length = fs::metadata(image_file(&store)).unwrap().len();
-    // Flips a byte in the file's header, in the first chunk's header, in its body, and at the end of the last chunk.
+    // Flips a byte in the file's header, in the first chunk's header, in its body, and at the end of the last
+    // chunk.
     for (times, offset) in [3, 64 + 10, 64 + 150, length - 1].into_iter().enumerate() {
         let damaged = image_file(&store);
         flip(&damaged, offset.min(fs::metadata(&damaged).unwrap().len() - 1));

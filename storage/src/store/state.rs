@@ -46,8 +46,8 @@ impl Default for StoreConfig {
 /// The lowest LSNs that replicas still need of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct NeededByReplicas {
-    /// Needed by a full copy, which would have to begin anew without it. The log from here on is kept until it is
-    /// several times as long as the data.
+    /// Needed by a full copy, which would have to begin anew without it. The log from here on is kept until
+    /// it is several times as long as the data.
     pub for_full_copy: Option<Lsn>,
     /// Needed by other replicas. The log from here on is kept within `wal-retain-size`.
     pub for_lagging_replicas: Option<Lsn>,
@@ -82,7 +82,8 @@ pub struct Store {
     pub(super) checkpoint_log_size: AtomicU64,
     pub(super) retain_bytes: AtomicU64,
     pub(super) needed_by_replicas: parking_lot::Mutex<NeededByReplicas>,
-    /// Held during a checkpoint, and while the data are replaced: a checkpoint must not make images of data that are being removed.
+    /// Held during a checkpoint, and while the data are replaced: a checkpoint must not make images of data
+    /// that are being removed.
     pub(super) maintaining: LongMutex<()>,
     pub(super) last_checkpoint_at_ms: AtomicU64,
     pub(super) failed_checkpoints: AtomicU64,
@@ -93,13 +94,15 @@ pub struct Store {
     pub(super) scrub: LongMutex<Scrub>,
     /// A copy of the scrub's figures for INFO, so that INFO does not wait for a step of the scrub.
     pub(super) scrub_stats: parking_lot::Mutex<ScrubStats>,
-    /// Held while received records are written to the log, and until they are in the slots or noted as waiting.
+    /// Held while received records are written to the log, and until they are in the slots or noted as
+    /// waiting.
     pub(super) receiving: LongMutex<Received>,
     /// Held while waiting records are applied. Taken after `maintaining` and before `receiving`.
     pub(super) applying: LongMutex<()>,
     /// A part of `receiving` that can be read without its lock.
     pub(super) unapplied_from: UnappliedFrom,
-    /// Whether log and slots have the shard's complete data. The directory's header says it, too; this copy is read for every command.
+    /// Whether log and slots have the shard's complete data. The directory's header says it, too; this copy
+    /// is read for every command.
     pub(super) state: SharedDataState,
 }
 
@@ -186,15 +189,17 @@ impl Store {
         *self.needed_by_replicas.lock() = needed;
     }
 
-    /// All records that end at or below this LSN are applied to the slots. A master applies a record before it appends
-    /// it. A replica appends first, but notes before that where the records begin. Waits for no disk.
+    /// All records that end at or below this LSN are applied to the slots. A master applies a record before
+    /// it appends it. A replica appends first, but notes before that where the records begin. Waits for no
+    /// disk.
     pub fn applied_lsn(&self) -> Lsn {
         // In this order: if the log already has records that are not applied, that is noted by now.
         let end = self.log.end().lsn;
         end.min(self.unapplied_from.get())
     }
 
-    /// Whether log and slots agree now: not while received records are being applied, or while the log is being truncated.
+    /// Whether log and slots agree now: not while received records are being applied, or while the log is
+    /// being truncated.
     #[cfg(feature = "simulation")]
     pub fn is_at_rest(&self) -> bool {
         self.receiving.try_lock().is_some_and(|received| received.waiting.is_empty())
@@ -231,8 +236,8 @@ impl Store {
         }
     }
 
-    /// Fails when memory may be ahead of the log. Call it after reading the slots: a slot holds a change that the log
-    /// refused only when the log has failed.
+    /// Fails when memory may be ahead of the log. Call it after reading the slots: a slot holds a change that
+    /// the log refused only when the log has failed.
     pub(super) fn check_log(&self) -> Result<(), AppendError> {
         match self.log.health() {
             LogHealth::Poisoned(reason) => Err(AppendError::Poisoned(reason)),
@@ -240,10 +245,10 @@ impl Store {
         }
     }
 
-    /// Bytes of log between two checkpoints: as configured, or half the size of all images when that is more. Random
-    /// writes change nearly every slot, so a checkpoint writes nearly all images again. This limit keeps that to two
-    /// bytes for each byte logged. A restart reads the images, half as much log, and what was logged during a
-    /// checkpoint.
+    /// Bytes of log between two checkpoints: as configured, or half the size of all images when that is more.
+    /// Random writes change nearly every slot, so a checkpoint writes nearly all images again. This limit
+    /// keeps that to two bytes for each byte logged. A restart reads the images, half as much log, and what
+    /// was logged during a checkpoint.
     pub(super) fn log_bytes_per_checkpoint(&self) -> u64 {
         self.checkpoint_log_size.load(Ordering::Relaxed).max(self.manifest().image_bytes() / 2)
     }

@@ -1,5 +1,5 @@
-//! Tests of stores, partly with a master and a replica: full copies, also interrupted ones, and the barrier that stops
-//! commands when a node loses its slots.
+//! Tests of stores, partly with a master and a replica: full copies, also interrupted ones, and the barrier
+//! that stops commands when a node loses its slots.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -68,7 +68,8 @@ fn split_chunks(mut piece: &[u8]) -> Vec<Vec<u8>> {
     chunks
 }
 
-/// Fills the master and copies all images to the replica, durably. The log behind them is still missing there.
+/// Fills the master and copies all images to the replica, durably. The log behind them is still missing
+/// there.
 fn copied(master: &Store, replica: &Store) -> Lsn {
     let (start, mut receiver) = received(master, replica);
     replica.finish_images(&mut receiver).unwrap();
@@ -86,8 +87,8 @@ fn received(master: &Store, replica: &Store) -> (Lsn, ImageReceiver) {
         .restart_as_empty_member(replica.node_id(), master.shard_id(), start, master.log().epoch_history())
         .unwrap();
     let mut receiver = replica.image_receiver();
-    // Writes more than the full copy's starting point covers: these values are in some of the images, and also in the
-    // log behind that point.
+    // Writes more than the full copy's starting point covers: these values are in some of the images, and
+    // also in the log behind that point.
     for number in 0..50 {
         set(master, &format!("key{number}"), "newer");
     }
@@ -351,7 +352,8 @@ fn when_the_slots_are_closed_every_admitted_command_is_in_the_log() {
     });
 }
 
-/// Only its master's log may change a replica's slots, even if the code that runs commands lets one through by mistake.
+/// Only its master's log may change a replica's slots, even if the code that runs commands lets one through
+/// by mistake.
 #[test]
 fn closed_slots_refuse_changes_by_commands() {
     let temp = tempfile::tempdir().unwrap();
@@ -595,7 +597,8 @@ fn a_checkpoint_of_a_large_hash_is_of_one_moment_while_commands_change_it() {
     });
     let digest = store.digest();
     drop(store);
-    // The restart combines the image and the log behind it. A record that is in both, or in neither, would change the digest.
+    // The restart combines the image and the log behind it. A record that is in both, or in neither, would
+    // change the digest.
     assert_eq!(open(temp.path()).digest(), digest);
 }
 

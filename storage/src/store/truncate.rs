@@ -62,11 +62,12 @@ impl Store {
         lsn >= self.log.first_lsn() && newest_imaged(self.manifest()) <= lsn
     }
 
-    /// Truncates the log at `lsn`, sets the tail aside in a directory of its own, whose path is returned, and loads the slots again.
+    /// Truncates the log at `lsn`, sets the tail aside in a directory of its own, whose path is returned, and
+    /// loads the slots again.
     ///
     /// # Errors
-    /// When images cover a part of the tail, or the disk has no space to keep it; nothing was changed then. When images
-    /// or log fail; the node must not serve then.
+    /// When images cover a part of the tail, or the disk has no space to keep it; nothing was changed then.
+    /// When images or log fail; the node must not serve then.
     pub fn truncate_at(&self, lsn: Lsn) -> Result<PathBuf, RebuildError> {
         let _maintaining = self.maintaining.lock();
         // A checkpoint that ended just now may have made images of the tail.
@@ -84,14 +85,15 @@ impl Store {
         Ok(kept)
     }
 
-    /// Applies the rest of what a master has sent, because this node is to be master itself. If the slots do not fit the log, they are loaded again. Call
-    /// this when nothing more can arrive.
+    /// Applies the rest of what a master has sent, because this node is to be master itself. If the slots do
+    /// not fit the log, they are loaded again. Call this when nothing more can arrive.
     ///
     /// # Errors
     /// When the log cannot be written.
     ///
     /// # Panics
-    /// When images or log cannot be read, or contradict each other. Then the slots are of no use, and another node has to lead.
+    /// When images or log cannot be read, or contradict each other. Then the slots are of no use, and another
+    /// node has to lead.
     pub fn apply_all(&self) -> Result<(), AppendError> {
         let Err(error) = self.apply_waiting() else { return Ok(()) };
         tracing::warn!(%error, "the data do not fit the log: all slots are loaded again from images and log");
@@ -106,8 +108,8 @@ impl Store {
         Ok(())
     }
 
-    /// Takes data that are from before this node's last start for the shard's data, because the cluster has decided that this node leads with
-    /// them. Does nothing with other data.
+    /// Takes data that are from before this node's last start for the shard's data, because the cluster has
+    /// decided that this node leads with them. Does nothing with other data.
     ///
     /// # Errors
     /// When images or log cannot be read, or the header cannot be written. The node must not lead then.
@@ -127,7 +129,8 @@ impl Store {
         Ok(())
     }
 
-    /// Empties the slots and loads them again from images and log. Needed after the log was truncated, because memory may be ahead of it.
+    /// Empties the slots and loads them again from images and log. Needed after the log was truncated,
+    /// because memory may be ahead of it.
     ///
     /// # Errors
     /// When images or log cannot be read. The node must not serve then.

@@ -1,5 +1,5 @@
-//! Records of the master that are in this node's log, and not in its slots yet: a client's command holds one of the slots for long. The log goes on
-//! meanwhile, so that the master does not wait for that command.
+//! Records of the master that are in this node's log, and not in its slots yet: a client's command holds one
+//! of the slots for long. The log goes on meanwhile, so that the master does not wait for that command.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use holdfast_ids::Lsn;
 /// See [`WaitingRecords::bytes_max`].
 const BYTES_MAX: usize = 64 << 20;
 
-/// Where the records begin that are in the log and not in the slots. Any thread can read it without waiting for records that are being written or
-/// applied.
+/// Where the records begin that are in the log and not in the slots. Any thread can read it without waiting
+/// for records that are being written or applied.
 #[derive(Clone)]
 pub(super) struct UnappliedFrom(Arc<AtomicU64>);
 
@@ -65,7 +65,8 @@ impl WaitingRecords {
         self.bytes > self.bytes_max
     }
 
-    /// Call this before records are written to the log that begin at `at`, and [`Self::settle`] when they are in the slots or were added here.
+    /// Call this before records are written to the log that begin at `at`, and [`Self::settle`] when they are
+    /// in the slots or were added here.
     pub(super) fn announce(&self, at: Lsn) {
         if self.batches.is_empty() {
             self.unapplied_from.set(at);

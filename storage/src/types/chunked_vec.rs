@@ -1,4 +1,5 @@
-//! A vector in chunks: growth never moves more than one chunk of elements. For vectors that can have millions of elements.
+//! A vector in chunks: growth never moves more than one chunk of elements. For vectors that can have millions
+//! of elements.
 
 use std::ops::{Index, IndexMut};
 

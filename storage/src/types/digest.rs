@@ -1,6 +1,6 @@
-//! Digests of values: equal contents have equal digests. A digest depends only on type and contents, not on the form in
-//! memory, the order of insertion, the process or the machine. It serves to compare the members of a shard. It is not a
-//! cryptographic hash: an attacker can find different contents with the same digest.
+//! Digests of values: equal contents have equal digests. A digest depends only on type and contents, not on
+//! the form in memory, the order of insertion, the process or the machine. It serves to compare the members
+//! of a shard. It is not a cryptographic hash: an attacker can find different contents with the same digest.
 
 use super::ValueRef;
 use super::stream::{Counters, Stream, StreamId};
@@ -75,7 +75,8 @@ impl Mix {
     }
 }
 
-/// Digest of a stream: entries, counters, groups and their pending entries, but not when a consumer was last seen.
+/// Digest of a stream: entries, counters, groups and their pending entries, but not when a consumer was last
+/// seen.
 fn of_stream(stream: &Stream) -> u64 {
     let Counters { last_id, added, max_deleted } = stream.counters();
     let mut mix = Mix(6).id(last_id).word(added).id(max_deleted);

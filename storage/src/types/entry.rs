@@ -1,5 +1,5 @@
-//! A key with its value, in one block. The block's bytes hold the key, its expiry and, if the value is a short string, the
-//! value. Any other value is in the block's header.
+//! A key with its value, in one block. The block's bytes hold the key, its expiry and, if the value is a
+//! short string, the value. Any other value is in the block's header.
 //!
 //! ```text
 //! bytes = lead u8 | key length, if long | expiry u64, if any | key | value, if a small string
@@ -15,8 +15,8 @@ use super::packed::{Integer, Length, take_length};
 use super::table::Keyed;
 use super::{Hash, List, Set, SortedSet, Stream, StringRef, Value, ValueRef};
 
-/// Longest string, in bytes, that is stored in the bytes of its key's block. A longer one has a vector of its own, which can
-/// grow without being moved each time.
+/// Longest string, in bytes, that is stored in the bytes of its key's block. A longer one has a vector of its
+/// own, which can grow without being moved each time.
 const INLINE_MAX: usize = 1024;
 const EXPIRES: u8 = 0x80;
 /// The value is an integer in as few bytes as it needs.
@@ -250,7 +250,8 @@ impl Entry {
         bytes[Parts::of(bytes).expiry_at..].first_chunk().map(|at_ms| u64::from_le_bytes(*at_ms))
     }
 
-    /// The earliest expiry of a hash's fields, in ms since 1970; `None` when no field expires, or the value is not a hash.
+    /// The earliest expiry of a hash's fields, in ms since 1970; `None` when no field expires, or the value
+    /// is not a hash.
     pub(crate) fn next_field_expiry_ms(&self) -> Option<u64> {
         match self.0.view() {
             Kind::Large(block) => match block.header() {
@@ -297,7 +298,8 @@ impl Entry {
 
     /// Changes that word.
     pub(crate) fn set_last_use(&self, word: u32) {
-        // Written only when it changes, so that a second read within the same second does not write to the key's memory.
+        // Written only when it changes, so that a second read within the same second does not write to the
+        // key's memory.
         if self.last_use() != word {
             self.used().set(word);
         }
@@ -372,13 +374,13 @@ impl Entry {
         }
     }
 
-    /// Overwrites a string from `offset` on with `bytes`; a gap before `offset` is filled with zeros. The value must be a
-    /// string, and its new length must not exceed [`STRING_MAX`].
+    /// Overwrites a string from `offset` on with `bytes`; a gap before `offset` is filled with zeros. The
+    /// value must be a string, and its new length must not exceed [`STRING_MAX`].
     pub(crate) fn splice_string(&mut self, key: &[u8], offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
         if let (Kind::Small(_), ValueRef::String(string)) = (self.0.view(), self.value()) {
-            // A string that was changed in place once will be changed again. So it moves to a vector of its own, and the
-            // key's block keeps its size.
+            // A string that was changed in place once will be changed again. So it moves to a vector of its
+            // own, and the key's block keeps its size.
             let text = string.bytes(&mut itoa::Buffer::new()).to_vec();
             *self = Self::with_header_value(
                 key,

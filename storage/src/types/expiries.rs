@@ -1,8 +1,10 @@
-//! Expiry indexes: `(expiry, hash of the name)`, soonest first. They exist for keys, and for the fields of a large hash.
+//! Expiry indexes: `(expiry, hash of the name)`, soonest first. They exist for keys, and for the fields of a
+//! large hash.
 
 use super::rank_tree::RankTree;
 
-/// Moves the entry of a name from the expiry `before` to the expiry `after`. `None` means that the name does not expire.
+/// Moves the entry of a name from the expiry `before` to the expiry `after`. `None` means that the name does
+/// not expire.
 pub(crate) fn move_expiry(
     index: &mut RankTree<(u64, u64)>,
     hash: u64,

@@ -1,5 +1,5 @@
-//! A hash: field → value. A small one is one packed run with fields and values in turn. A large one, and one in which a
-//! field has been given an expiry, is a table.
+//! A hash: field → value. A small one is one packed run with fields and values in turn. A large one, and one
+//! in which a field has been given an expiry, is a table.
 
 /// The fields of a large hash.
 mod fields;
@@ -24,7 +24,8 @@ impl Default for Hash {
     }
 }
 
-/// The index of the field's name in the packed run; as an error, the number of fields when the field is not there.
+/// The index of the field's name in the packed run; as an error, the number of fields when the field is not
+/// there.
 fn find(packed: &Uncounted, field: &[u8]) -> Result<usize, usize> {
     let (mut items, mut fields) = (packed.items(), 0);
     while let (Some(name), Some(_)) = (items.next(), items.next()) {
@@ -85,8 +86,8 @@ impl Hash {
         }
     }
 
-    /// A field's value; `None` when the field does not exist. Expired fields exist until they are deleted; [`Self::at`]
-    /// leaves them out.
+    /// A field's value; `None` when the field does not exist. Expired fields exist until they are deleted;
+    /// [`Self::at`] leaves them out.
     pub fn get(&self, field: &[u8]) -> Option<&[u8]> {
         match self.0.view() {
             Kind::Small(packed) => {
@@ -124,7 +125,8 @@ impl Hash {
         })
     }
 
-    /// Calls `show` with about `count` fields from `cursor` on; see [`Table::scan`](super::table::Table::scan).
+    /// Calls `show` with about `count` fields from `cursor` on; see
+    /// [`Table::scan`](super::table::Table::scan).
     pub fn scan<'h>(&'h self, cursor: u64, count: usize, mut show: impl FnMut(&'h [u8], &'h [u8])) -> u64 {
         match self.0.view() {
             Kind::Small(_) => {

@@ -1,21 +1,27 @@
-//! A heap block behind a pointer of eight bytes: a header, a word, and any number of bytes. Keys with small values, members
-//! of large collections and packed runs are such blocks. A table of them takes eight bytes for each.
+//! A heap block behind a pointer of eight bytes: a header, a word, and any number of bytes. Keys with small
+//! values, members of large collections and packed runs are such blocks. A table of them takes eight bytes
+//! for each.
 //!
 //! ```text
 //! HeapBlock<H, W> → | header H | word W | length u32 | bytes … |
 //! ```
 //!
-//! [`SmallOrLarge`] holds a block of one of two kinds in the same eight bytes; the pointer's lowest bit tells which kind it is.
+//! [`SmallOrLarge`] holds a block of one of two kinds in the same eight bytes; the pointer's lowest bit tells
+//! which kind it is.
 //!
 //! What the unsafe code relies on:
-//! * A block is allocated with the layout that [`layout`] gives for its length. The length changes only together with the
-//!   allocation ([`HeapBlock::resize`]), so a block is freed with the layout with which it was allocated.
-//! * [`HeapBlock::new`] initialises `header`, `word` and `length`. Bytes are initialised before anything can read them.
-//! * A reference to a field is made from the block's own pointer, which is valid for the whole allocation. It is never made
-//!   from a reference to `Prefix`, which would not be valid for the bytes.
-//! * A `HeapBlock` is the only owner of its block. References into the block live no longer than the borrow of the `HeapBlock`.
-//! * A `HeapBlock` always holds its block's address plus `TAG`, so the lowest bit tells which kind a `SmallOrLarge` holds. Both types
-//!   consist of nothing but that address, so a reference to a `SmallOrLarge` can be used as one to the `HeapBlock`.
+//! * A block is allocated with the layout that [`layout`] gives for its length. The length changes only
+//!   together with the allocation ([`HeapBlock::resize`]), so a block is freed with the layout with which it
+//!   was allocated.
+//! * [`HeapBlock::new`] initialises `header`, `word` and `length`. Bytes are initialised before anything can
+//!   read them.
+//! * A reference to a field is made from the block's own pointer, which is valid for the whole allocation. It
+//!   is never made from a reference to `Prefix`, which would not be valid for the bytes.
+//! * A `HeapBlock` is the only owner of its block. References into the block live no longer than the borrow
+//!   of the `HeapBlock`.
+//! * A `HeapBlock` always holds its block's address plus `TAG`, so the lowest bit tells which kind a
+//!   `SmallOrLarge` holds. Both types consist of nothing but that address, so a reference to a `SmallOrLarge`
+//!   can be used as one to the `HeapBlock`.
 #![expect(
     unsafe_code,
     reason = "measured by examples/memory, resident bytes per key before and after: 252 and 151 (16 bytes with a value of 100), \
@@ -75,8 +81,9 @@ impl<H, W, const TAG: usize> HeapBlock<H, W, TAG> {
         // SAFETY: the layout's size is not zero: `length` is part of it.
         let Some(block) = NonNull::new(unsafe { alloc(layout) }) else { handle_alloc_error(layout) };
         let prefix = block.cast::<Prefix<H, W>>().as_ptr();
-        // SAFETY: the block is large enough and aligned for the prefix. `length` bytes follow the prefix, and the pieces
-        // fill all of them. `TAG` is less than the alignment, so the tagged address is within the block.
+        // SAFETY: the block is large enough and aligned for the prefix. `length` bytes follow the prefix, and
+        // the pieces fill all of them. `TAG` is less than the alignment, so the tagged address is within the
+        // block.
         unsafe {
             (&raw mut (*prefix).header).write(header);
             (&raw mut (*prefix).word).write(word);
@@ -112,7 +119,8 @@ impl<H, W, const TAG: usize> HeapBlock<H, W, TAG> {
 
     /// The bytes.
     pub fn bytes(&self) -> &[u8] {
-        // SAFETY: `len` initialised bytes of this block; the slice lives no longer than the borrow of the `HeapBlock`.
+        // SAFETY: `len` initialised bytes of this block; the slice lives no longer than the borrow of the
+        // `HeapBlock`.
         unsafe { std::slice::from_raw_parts(self.block().add(Self::BYTES), self.len()) }
     }
 
@@ -156,11 +164,12 @@ impl<H, W, const TAG: usize> HeapBlock<H, W, TAG> {
             return;
         }
         let (old, new) = (layout::<H, W>(before), layout::<H, W>(length));
-        // SAFETY: the block was allocated with the layout of its length; the new size is neither zero nor beyond `isize`.
+        // SAFETY: the block was allocated with the layout of its length; the new size is neither zero nor
+        // beyond `isize`.
         let block = unsafe { realloc(self.block(), old, new.size()) };
         let Some(block) = NonNull::new(block) else { handle_alloc_error(new) };
-        // SAFETY: `realloc` has moved the prefix with the bytes. The added bytes are within the new block, and they are
-        // zeroed before `length` makes them readable. `TAG` is within the block.
+        // SAFETY: `realloc` has moved the prefix with the bytes. The added bytes are within the new block,
+        // and they are zeroed before `length` makes them readable. `TAG` is within the block.
         unsafe {
             self.tagged = block.byte_add(TAG);
             if length > before {
@@ -201,7 +210,8 @@ impl<H, W, const TAG: usize> HeapBlock<H, W, TAG> {
     pub fn into_header(self) -> H {
         let this = ManuallyDrop::new(self);
         let layout = layout::<H, W>(this.len());
-        // SAFETY: the header is read once. The rest of the block is dropped and freed here, and `this` is never dropped.
+        // SAFETY: the header is read once. The rest of the block is dropped and freed here, and `this` is
+        // never dropped.
         unsafe {
             let header = (&raw mut (*this.prefix()).header).read();
             (&raw mut (*this.prefix()).word).drop_in_place();
@@ -228,7 +238,8 @@ impl<H, W, const TAG: usize> Drop for HeapBlock<H, W, TAG> {
     }
 }
 
-/// A block of one of two kinds, in eight bytes. `A` and `B` are the header types, `WA` and `WB` the word types.
+/// A block of one of two kinds, in eight bytes. `A` and `B` are the header types, `WA` and `WB` the word
+/// types.
 #[repr(transparent)]
 pub struct SmallOrLarge<A, B, WA = (), WB = ()> {
     /// The tagged address of a `HeapBlock<A, WA, 0>` or of a `HeapBlock<B, WB, 1>`.
@@ -272,9 +283,9 @@ impl<A, B, WA, WB> SmallOrLarge<A, B, WA, WB> {
     /// Borrows the block.
     pub fn view(&self) -> Kind<&HeapBlock<A, WA, 0>, &HeapBlock<B, WB, 1>> {
         let this: *const Self = self;
-        // SAFETY: `SmallOrLarge` and both kinds of `HeapBlock` consist of one `NonNull<u8>`. Blocks are aligned to more than one byte,
-        // so a tag of 0 means that `small` made this value, and 1 that `large` did. The reference lives no longer than the
-        // borrow of `self`.
+        // SAFETY: `SmallOrLarge` and both kinds of `HeapBlock` consist of one `NonNull<u8>`. Blocks are
+        // aligned to more than one byte, so a tag of 0 means that `small` made this value, and 1 that `large`
+        // did. The reference lives no longer than the borrow of `self`.
         unsafe {
             if self.is_small() {
                 Kind::Small(&*this.cast::<HeapBlock<A, WA, 0>>())

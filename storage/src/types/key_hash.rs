@@ -28,7 +28,8 @@ pub fn hash_of(key: &[u8]) -> u64 {
     hasher.finish()
 }
 
-/// Most keys of a batch whose memory is fetched together. It has to stay in the processor's nearest cache until it is used.
+/// Most keys of a batch whose memory is fetched together. It has to stay in the processor's nearest cache
+/// until it is used.
 pub const BATCH_MAX: usize = 16;
 
 /// The hashes of the keys of a batch.
@@ -36,8 +37,8 @@ pub(crate) fn hashes_of<'k>(keys: impl Iterator<Item = &'k [u8]>) -> SmallVec<[u
     keys.map(hash_of).collect()
 }
 
-/// The place of a hash in the order in which scans walk: 48 bits of the hash. Within a segment the choice of a line uses the
-/// lowest of these bits first, and the tags use none of them.
+/// The place of a hash in the order in which scans walk: 48 bits of the hash. Within a segment the choice of
+/// a line uses the lowest of these bits first, and the tags use none of them.
 pub(super) fn scan_position(hash: u64) -> u64 {
     hash.rotate_left(16) >> (64 - CURSOR_BITS)
 }

@@ -4,10 +4,12 @@
 //! word = seconds, 24 bits | frequency, 8 bits
 //! ```
 //!
-//! The seconds are the lower bits of the monotonic clock's. As in Redis, a key that was not used for 194 days counts as used lately.
+//! The seconds are the lower bits of the monotonic clock's. As in Redis, a key that was not used for 194 days
+//! counts as used lately.
 //!
-//! The frequency is Redis's: a new key has 5, and each use may raise it by 1, the less likely the higher it is. 255 stands for
-//! about a million uses. It falls by 1 in each minute without a use. It is counted only while an eviction policy needs it.
+//! The frequency is Redis's: a new key has 5, and each use may raise it by 1, the less likely the higher it
+//! is. 255 stands for about a million uses. It falls by 1 in each minute without a use. It is counted only
+//! while an eviction policy needs it.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -97,7 +99,8 @@ fn frequency_at(word: u32, now: u32) -> u8 {
 
 /// The word of a key that was last used `seconds` ago.
 pub(crate) fn with_idle_seconds(word: u32, seconds: u64) -> u32 {
-    // Half of the largest value, so that the seconds do not wrap around soon, after which the key would count as used lately.
+    // Half of the largest value, so that the seconds do not wrap around soon, after which the key would count
+    // as used lately.
     let seconds = seconds.min(u64::from(SECONDS_MAX / 2)) as u32;
     word_of(clock::coarse_seconds().wrapping_sub(seconds), word as u8)
 }

@@ -1,5 +1,5 @@
-//! The sizes up to which a collection keeps its small form: Redis's options of the same names, one set per process. They
-//! change only how values are stored, so the members of a shard may have different ones.
+//! The sizes up to which a collection keeps its small form: Redis's options of the same names, one set per
+//! process. They change only how values are stored, so the members of a shard may have different ones.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -51,7 +51,8 @@ pub static STREAM_NODE_MAX_BYTES: Limit = Limit::new(4096);
 /// `stream-node-max-entries`; 0: no limit
 pub static STREAM_NODE_MAX_ENTRIES: Limit = Limit::new(100);
 
-/// The limit with this name in redis.conf, or with the name that it had before Redis 7; `None` when there is none.
+/// The limit with this name in redis.conf, or with the name that it had before Redis 7; `None` when there is
+/// none.
 pub fn by_name(name: &str) -> Option<&'static Limit> {
     Some(match name {
         "hash-max-listpack-entries" | "hash-max-ziplist-entries" => &HASH_MAX_LISTPACK_ENTRIES,

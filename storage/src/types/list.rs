@@ -7,8 +7,8 @@ use super::limits::is_small_list;
 use super::packed::{Items, Packed};
 use super::tail_offsets::TailOffsets;
 
-/// Most bytes of a node; a longer element has a node of its own. Half of Redis's 8 KiB, because a push at the head moves all
-/// bytes of the node.
+/// Most bytes of a node; a longer element has a node of its own. Half of Redis's 8 KiB, because a push at the
+/// head moves all bytes of the node.
 const NODE_BYTES_MAX: usize = 4 * 1024 - 16;
 /// Most elements of a node, so that a walk within one is short.
 const NODE_LEN_MAX: usize = 128;
@@ -25,8 +25,8 @@ pub enum ListEnd {
 /// A list.
 pub struct List(SmallOrLarge<(), Nodes, u32>);
 
-/// A packed run with its number of elements. The number stands beside the run, so that a search by index reads only the node
-/// that it looks for.
+/// A packed run with its number of elements. The number stands beside the run, so that a search by index
+/// reads only the node that it looks for.
 struct Node {
     packed: Packed,
     count: u32,
@@ -78,7 +78,8 @@ impl List {
             Kind::Small(packed) => packed.len(),
             Kind::Large(nodes) => nodes.header().bytes,
         };
-        // In Redis's form an element takes one byte more, for walking backwards, and the list takes seven more.
+        // In Redis's form an element takes one byte more, for walking backwards, and the list takes seven
+        // more.
         if is_small_list(self.len(), bytes + self.len() + 7) { "listpack" } else { "quicklist" }
     }
 
@@ -408,7 +409,8 @@ impl Nodes {
                 self.nodes[node].count = place as u32;
                 self.nodes.insert(node + 1, tail);
             }
-            // The place is between two nodes now. The element goes to the second, or to a node of its own if that is full.
+            // The place is between two nodes now. The element goes to the second, or to a node of its own if
+            // that is full.
             if place > 0 {
                 (node, place) = (node + 1, 0);
             }

@@ -1,9 +1,10 @@
-//! Storage for the members of a large sorted set. Each member has a number of four bytes, which stands for it in the table
-//! of members and in the ordered tree. So these need neither pointers nor a second copy of a member.
+//! Storage for the members of a large sorted set. Each member has a number of four bytes, which stands for it
+//! in the table of members and in the ordered tree. So these need neither pointers nor a second copy of a
+//! member.
 //!
-//! Free places are used again. When there are clearly more free places than taken ones, members move from the end
-//! into free places, so that memory shrinks with the number of members. The owner carries out each move, because the
-//! member gets a new number.
+//! Free places are used again. When there are clearly more free places than taken ones, members move from the
+//! end into free places, so that memory shrinks with the number of members. The owner carries out each move,
+//! because the member gets a new number.
 
 use super::chunked_vec::ChunkedVec;
 use super::heap_block::HeapBlock;
@@ -87,7 +88,8 @@ impl MemberStore {
         number.expect("fewer than 2^32 members")
     }
 
-    /// Removes a member and frees its number, which must not be in use any more, neither in the table nor in the tree.
+    /// Removes a member and frees its number, which must not be in use any more, neither in the table nor in
+    /// the tree.
     pub(crate) fn remove(&mut self, number: u32) {
         if let Place::Taken { member, .. } = &self.places[number as usize] {
             self.bytes -= member.memory_bytes();
@@ -124,8 +126,8 @@ impl MemberStore {
         self.free -= 1;
     }
 
-    /// The next move that makes the store smaller, as `(from, to)`: the last member is to go to a free place. `None` when no
-    /// move is needed.
+    /// The next move that makes the store smaller, as `(from, to)`: the last member is to go to a free place.
+    /// `None` when no move is needed.
     pub(crate) fn next_move(&mut self) -> Option<(u32, u32)> {
         while self.free > (self.places.len() - self.free) + FREE_KEPT {
             let last = (self.places.len() - 1) as u32;

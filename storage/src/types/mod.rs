@@ -1,5 +1,6 @@
-//! The data types: what a key can hold, in memory. A small collection is one packed run of bytes; a large one is a table or
-//! a tree that grows without a pause. Clients see the form only in OBJECT ENCODING. Modules in layer order, lowest first.
+//! The data types: what a key can hold, in memory. A small collection is one packed run of bytes; a large one
+//! is a table or a tree that grows without a pause. Clients see the form only in OBJECT ENCODING. Modules in
+//! layer order, lowest first.
 
 /// Size limits up to which a collection keeps its small form.
 pub mod limits;

@@ -1,14 +1,14 @@
-//! Strings stored back to back in one block; each is its length in LEB128, then its bytes. Small collections and
-//! the nodes of lists are such runs. They need no allocation per element and have no unused bytes. To find an
-//! element, the run is walked.
+//! Strings stored back to back in one block; each is its length in LEB128, then its bytes. Small collections
+//! and the nodes of lists are such runs. They need no allocation per element and have no unused bytes. To
+//! find an element, the run is walked.
 
 use super::heap_block::HeapBlock;
 
 /// A run of strings; the block's word holds their number.
 pub(crate) type Packed = HeapBlock<(), u32>;
 
-/// A run of strings without a stored number: it is walked to count them. It takes four bytes less, which puts a small hash
-/// into the allocator's next smaller size class.
+/// A run of strings without a stored number: it is walked to count them. It takes four bytes less, which puts
+/// a small hash into the allocator's next smaller size class.
 pub(crate) type Uncounted = HeapBlock<(), ()>;
 
 /// The most bytes of a small collection, whatever the configured limits are. A block can have twice as many.
@@ -212,7 +212,8 @@ impl<C: Count> HeapBlock<(), C> {
         self.word_mut().change(-1);
     }
 
-    /// Byte offset at which the length of the string at `index` begins; the run's end when `index` is the number of strings.
+    /// Byte offset at which the length of the string at `index` begins; the run's end when `index` is the
+    /// number of strings.
     pub(super) fn start(&self, index: usize) -> usize {
         let bytes = self.bytes();
         if self.word().known() == Some(index) {

@@ -1,8 +1,8 @@
-//! An ordered sequence with ranks: a B+tree whose inner nodes count the elements below them. It takes O(log n) steps to find
-//! the rank of an element or the element of a rank, to insert and to remove.
+//! An ordered sequence with ranks: a B+tree whose inner nodes count the elements below them. It takes O(log
+//! n) steps to find the rank of an element or the element of a rank, to insert and to remove.
 //!
-//! The tree does not compare elements itself. Callers pass a function `before`, which must be true for all elements up to
-//! some place and false for all after it.
+//! The tree does not compare elements itself. Callers pass a function `before`, which must be true for all
+//! elements up to some place and false for all after it.
 
 /// Most elements of a leaf before it splits.
 const LEAF_MAX: usize = 128;
@@ -73,7 +73,8 @@ impl<T: Copy> Node<T> {
                     elements.insert(place, element);
                     return None;
                 }
-                // An element at the very end gets a new leaf. So elements that come in ascending order fill their leaves.
+                // An element at the very end gets a new leaf. So elements that come in ascending order fill
+                // their leaves.
                 let at = if is_last && place == LEAF_MAX { LEAF_MAX } else { LEAF_MAX / 2 };
                 let mut tail = elements.split_off(at);
                 if place >= at && (place > at || at == LEAF_MAX) {
@@ -238,8 +239,8 @@ impl<T: Copy> RankTree<T> {
         self.length += 1;
     }
 
-    /// Removes and returns the last element for which `upto` is true. `upto` must be true for all elements up to some place
-    /// and false for all after it.
+    /// Removes and returns the last element for which `upto` is true. `upto` must be true for all elements up
+    /// to some place and false for all after it.
     ///
     /// # Panics
     /// When `upto` is true for no element.
@@ -263,7 +264,8 @@ impl<T: Copy> RankTree<T> {
         }
     }
 
-    /// Replaces the last element for which `upto` is true by one that belongs at the same place; returns the old one.
+    /// Replaces the last element for which `upto` is true by one that belongs at the same place; returns the
+    /// old one.
     ///
     /// # Panics
     /// When `upto` is true for no element.

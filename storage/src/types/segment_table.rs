@@ -1,6 +1,6 @@
-//! The elements of one segment of a [`Table`](super::table::Table): a hash table in lines of 64 bytes. A line holds the
-//! tags of its elements, then the elements. So a lookup almost always reads one line of the table, and then only the
-//! element that it looks for.
+//! The elements of one segment of a [`Table`](super::table::Table): a hash table in lines of 64 bytes. A line
+//! holds the tags of its elements, then the elements. So a lookup almost always reads one line of the table,
+//! and then only the element that it looks for.
 //!
 //! ```text
 //! table = line × n                    a table that needs less than a line has only part of one: 2, 4 or 6 words
@@ -8,27 +8,29 @@
 //! tag   = 0: the place is free; else 8 bits of the element's hash
 //! ```
 //!
-//! The hash of an element gives its home line. When that line is full, the element jumps to another line, which its tag
-//! gives, and from there goes on line by line, around the end, to the first line that is not full. (Without the jump full
-//! lines would stand in rows: a lookup of a missing element would read 1.9 lines instead of 1.5, on average over tables of
-//! 10 to 200 elements.) `passed` counts the elements that went past a full line; a lookup ends at a line where it is 0.
+//! The hash of an element gives its home line. When that line is full, the element jumps to another line,
+//! which its tag gives, and from there goes on line by line, around the end, to the first line that is not
+//! full. (Without the jump full lines would stand in rows: a lookup of a missing element would read 1.9 lines
+//! instead of 1.5, on average over tables of 10 to 200 elements.) `passed` counts the elements that went past
+//! a full line; a lookup ends at a line where it is 0.
 //!
-//! The number of lines need not be a power of two. From four lines on a table grows by a quarter or less, in the steps to
-//! which allocators round sizes up.
+//! The number of lines need not be a power of two. From four lines on a table grows by a quarter or less, in
+//! the steps to which allocators round sizes up.
 //!
 //! What the unsafe code relies on:
-//! * `first` is the start of an allocation of `words` words of 8 bytes. When `words` is 0 it points to [`NOTHING`], which is
-//!   never written to. The allocation has `lines()` lines. All are whole, but a single one may be only part of a line, which
-//!   always includes the tags.
-//! * All tags and counts are initialised. Where a tag is not 0, its place is in the allocation and holds an initialised
-//!   element; `len` is the number of such tags. An element goes to a line's lowest free place, and only when there are fewer
-//!   elements than places. So in a partial line, too, its place is in the allocation.
+//! * `first` is the start of an allocation of `words` words of 8 bytes. When `words` is 0 it points to
+//!   [`NOTHING`], which is never written to. The allocation has `lines()` lines. All are whole, but a single
+//!   one may be only part of a line, which always includes the tags.
+//! * All tags and counts are initialised. Where a tag is not 0, its place is in the allocation and holds an
+//!   initialised element; `len` is the number of such tags. An element goes to a line's lowest free place,
+//!   and only when there are fewer elements than places. So in a partial line, too, its place is in the
+//!   allocation.
 //! * A table is the only owner of its allocation and elements. References to elements live no longer
 //!   than the borrow of the table.
 //!
-//! A line is one cache line when the allocation starts at a multiple of 64. This alignment is not requested, as it would
-//! waste half a line or more for each table. mimalloc gives it anyway for sizes that are multiples of 64, and only speed
-//! depends on it.
+//! A line is one cache line when the allocation starts at a multiple of 64. This alignment is not requested,
+//! as it would waste half a line or more for each table. mimalloc gives it anyway for sizes that are
+//! multiples of 64, and only speed depends on it.
 #![expect(
     unsafe_code,
     reason = "measured against hashbrown: a cache line less for a lookup (GET in batches of 16: a tenth less processor time), and \
@@ -64,7 +66,8 @@ fn zero_bytes(bytes: u64) -> u64 {
     !(((bytes & LOW_7) + LOW_7) | bytes | LOW_7)
 }
 
-/// The highest 8 bits of the hash, or 1 instead of 0. Neither the order of a scan nor the choice of a home line uses them.
+/// The highest 8 bits of the hash, or 1 instead of 0. Neither the order of a scan nor the choice of a home
+/// line uses them.
 fn tag_of(hash: u64) -> u8 {
     ((hash >> 56) as u8).max(1)
 }
@@ -193,8 +196,8 @@ impl<T> SegmentTable<T> {
         self.words as usize * WORD
     }
 
-    /// The home line of an element with this hash. The lowest byte of the hash counts most, because with many segments the
-    /// bytes above it are the same for all elements of a segment.
+    /// The home line of an element with this hash. The lowest byte of the hash counts most, because with many
+    /// segments the bytes above it are the same for all elements of a segment.
     fn home(&self, hash: u64) -> usize {
         ((u64::from((hash as u32).swap_bytes()) * self.lines() as u64) >> 32) as usize
     }
@@ -205,8 +208,8 @@ impl<T> SegmentTable<T> {
         unsafe { self.first.as_ptr().add(line * LINE) }
     }
 
-    /// The line to which an element with this hash goes on from the full line `line`; `step` counts the full lines before
-    /// it. Step 0 is the jump. After it the way leads over all lines.
+    /// The line to which an element with this hash goes on from the full line `line`; `step` counts the full
+    /// lines before it. Step 0 is the jump. After it the way leads over all lines.
     fn line_after(&self, line: usize, hash: u64, step: usize) -> usize {
         let lines = self.lines();
         let ahead = if step == 0 { 1 + ((usize::from(tag_of(hash)) * (lines - 1)) >> 8) } else { 1 };
@@ -267,7 +270,8 @@ impl<T> SegmentTable<T> {
     /// The element with this hash for which `is_it` returns true.
     pub(crate) fn find(&self, hash: u64, is_it: impl FnMut(&T) -> bool) -> Option<&T> {
         let found = self.locate(hash, is_it)?;
-        // SAFETY: `locate` found an element there; the reference lives no longer than the borrow of the table.
+        // SAFETY: `locate` found an element there; the reference lives no longer than the borrow of the
+        // table.
         Some(unsafe { &*Self::element(self.line(found.line), found.place) })
     }
 
@@ -283,8 +287,8 @@ impl<T> SegmentTable<T> {
         prefetch(self.line(self.home(hash)));
     }
 
-    /// Calls `show` with the elements of the home line that have the tag of this hash. It reads only the line that
-    /// [`SegmentTable::prefetch_home`] fetches.
+    /// Calls `show` with the elements of the home line that have the tag of this hash. It reads only the line
+    /// that [`SegmentTable::prefetch_home`] fetches.
     pub(crate) fn for_each_candidate(&self, hash: u64, mut show: impl FnMut(&T)) {
         Self::matching(self.line(self.home(hash)), tag_of(hash), |element| {
             show(element);
@@ -292,7 +296,8 @@ impl<T> SegmentTable<T> {
         });
     }
 
-    /// Adds an element. When the table [`is_full`](Self::is_full) it grows first, and may call `rehash` for every element.
+    /// Adds an element. When the table [`is_full`](Self::is_full) it grows first, and may call `rehash` for
+    /// every element.
     pub(crate) fn insert(&mut self, hash: u64, element: T, rehash: impl Fn(&T) -> u64) {
         if self.is_full() {
             self.grow(rehash);
@@ -308,8 +313,9 @@ impl<T> SegmentTable<T> {
         // All elements are in one line before and after, so they keep their places.
         let mut grown = Self::with_words(words);
         let bytes = self.words as usize * WORD;
-        // SAFETY: both allocations have at least this many bytes. The copy has the initialised tags, and all places, filled
-        // or not. The elements now belong to `grown`. `self` does not drop them, because its `len` is 0.
+        // SAFETY: both allocations have at least this many bytes. The copy has the initialised tags, and all
+        // places, filled or not. The elements now belong to `grown`. `self` does not drop them, because its
+        // `len` is 0.
         unsafe { grown.first.as_ptr().copy_from_nonoverlapping(self.first.as_ptr(), bytes) };
         grown.len = std::mem::take(&mut self.len);
         self.forget_elements();
@@ -350,8 +356,8 @@ impl<T> SegmentTable<T> {
             line = self.line_after(line, hash, step);
             step += 1;
         };
-        // SAFETY: the table is not full. So if there is only part of a line, the lowest place without an element is in it; a
-        // whole line has all of `PLACES`.
+        // SAFETY: the table is not full. So if there is only part of a line, the lowest place without an
+        // element is in it; a whole line has all of `PLACES`.
         unsafe {
             Self::element(at, place).write(element);
             at.add(place).write(tag_of(hash));
@@ -366,8 +372,8 @@ impl<T> SegmentTable<T> {
         })
     }
 
-    /// Removes and returns the element with this hash for which `is_it` returns true. When few elements are left the table
-    /// shrinks, and calls `rehash` for each of them.
+    /// Removes and returns the element with this hash for which `is_it` returns true. When few elements are
+    /// left the table shrinks, and calls `rehash` for each of them.
     pub(crate) fn remove(
         &mut self,
         hash: u64,
@@ -378,8 +384,8 @@ impl<T> SegmentTable<T> {
         let mut line = self.home(hash);
         for step in 0..found.passed {
             let passed = Self::passed(self.line(line));
-            // SAFETY: in the front of a line of this table. At 255 the count may have missed elements, so it is never
-            // lowered again.
+            // SAFETY: in the front of a line of this table. At 255 the count may have missed elements, so it
+            // is never lowered again.
             unsafe {
                 match passed.read() {
                     u8::MAX => {}
@@ -389,7 +395,8 @@ impl<T> SegmentTable<T> {
             line = self.line_after(line, hash, step);
         }
         let at = self.line(found.line);
-        // SAFETY: `locate` found an element there. Its tag is set to 0, so the element is moved out, not copied.
+        // SAFETY: `locate` found an element there. Its tag is set to 0, so the element is moved out, not
+        // copied.
         let element = unsafe {
             at.add(found.place).write(0);
             Self::element(at, found.place).read()
@@ -407,8 +414,8 @@ impl<T> SegmentTable<T> {
     pub(crate) fn at_random_place(&self, rng: &mut fastrand::Rng) -> Option<&T> {
         let line = self.line(rng.usize(..self.lines().max(1)));
         let place = rng.usize(..Self::PLACES);
-        // SAFETY: the tag is in the front of a line. When it is not 0 its place holds an element, and the reference lives no
-        // longer than the borrow of the table.
+        // SAFETY: the tag is in the front of a line. When it is not 0 its place holds an element, and the
+        // reference lives no longer than the borrow of the table.
         unsafe { (line.add(place).read() != 0).then(|| &*Self::element(line, place)) }
     }
 
@@ -445,7 +452,8 @@ impl<T> Drop for SegmentTable<T> {
         if std::mem::needs_drop::<T>() && self.len > 0 {
             let mut walk = self.walk();
             while let Some(element) = walk.next() {
-                // SAFETY: an element, which is not used after this. If its drop panics, the remaining elements are leaked.
+                // SAFETY: an element, which is not used after this. If its drop panics, the remaining
+                // elements are leaked.
                 unsafe { element.drop_in_place() };
             }
         }

@@ -8,7 +8,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// An element of 8 bytes. It counts the living elements, so that a test notices one that is dropped twice or never.
+/// An element of 8 bytes. It counts the living elements, so that a test notices one that is dropped twice or
+/// never.
 struct Counted(Box<(u32, Rc<Cell<isize>>)>);
 
 impl Counted {

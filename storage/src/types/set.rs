@@ -1,5 +1,6 @@
-//! A set: members without order. A small set of integers is a sorted run, in which each takes as many bytes as the widest
-//! needs. Any other small set is one packed run. A large set is a table of blocks, one for each member.
+//! A set: members without order. A small set of integers is a sorted run, in which each takes as many bytes
+//! as the widest needs. Any other small set is one packed run. A large set is a table of blocks, one for each
+//! member.
 
 use std::borrow::Cow;
 
@@ -213,7 +214,8 @@ impl Set {
         members.header_mut().add(member)
     }
 
-    /// Turns the integers into strings. The set stays small if it still is with `next`, the member that is to be added.
+    /// Turns the integers into strings. The set stays small if it still is with `next`, the member that is to
+    /// be added.
     fn integers_to_strings(&mut self, next: &[u8]) {
         if self.len() < SET_MAX_LISTPACK_ENTRIES.get() && next.len() <= SET_MAX_LISTPACK_VALUE.get() {
             let members: Vec<_> = self.iter().collect();

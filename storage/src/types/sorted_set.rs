@@ -1,6 +1,6 @@
 //! A sorted set: members ordered by score. A small one is one packed run, ascending. A large one keeps its
-//! members in a member store, where each has a number. A table finds a member's number by its name, and a counted tree
-//! orders the numbers by score.
+//! members in a member store, where each has a number. A table finds a member's number by its name, and a
+//! counted tree orders the numbers by score.
 
 use std::cmp::Ordering;
 
@@ -22,8 +22,9 @@ struct Ordered {
 /// A member in the ordered tree.
 #[derive(Clone, Copy, Debug)]
 struct Ranked {
-    /// The score, rounded. Rounding never reverses the order of two scores, but can make them equal. So where two rounded
-    /// scores differ, the comparison does not need the members, whose memory is mostly not in the cache.
+    /// The score, rounded. Rounding never reverses the order of two scores, but can make them equal. So where
+    /// two rounded scores differ, the comparison does not need the members, whose memory is mostly not in the
+    /// cache.
     rounded: f32,
     number: u32,
 }
@@ -33,8 +34,8 @@ impl Ranked {
         Self { rounded: score as f32, number }
     }
 
-    /// Whether the member comes before a place at `score`. Where the rounded scores are equal `below` decides, by the member
-    /// and its exact score.
+    /// Whether the member comes before a place at `score`. Where the rounded scores are equal `below`
+    /// decides, by the member and its exact score.
     fn is_before(self, store: &MemberStore, score: f64, below: &impl Fn(&[u8], f64) -> bool) -> bool {
         let rounded = score as f32;
         if self.rounded == rounded {
@@ -267,8 +268,8 @@ impl SortedSet {
         })
     }
 
-    /// Number of members for which `below` is true. `place` is the score at which `below` turns false; `None` when `below`
-    /// does not compare scores.
+    /// Number of members for which `below` is true. `place` is the score at which `below` turns false; `None`
+    /// when `below` does not compare scores.
     fn count_below(&self, place: Option<f64>, below: impl Fn(&[u8], f64) -> bool) -> usize {
         match self.0.view() {
             Kind::Small(packed) => pairs(packed).take_while(|&(member, score)| below(member, score)).count(),
@@ -310,7 +311,8 @@ impl SortedSet {
         self.nth(rng.usize(..self.len())).expect("ranks are below the length")
     }
 
-    /// Sets the member's score, which must not be NaN, and adds the member if it is new. Returns what has changed.
+    /// Sets the member's score, which must not be NaN, and adds the member if it is new. Returns what has
+    /// changed.
     pub(crate) fn add(&mut self, member: &[u8], score: f64) -> Added {
         if let Kind::Small(packed) = self.0.view_mut() {
             let known = pairs(packed).enumerate().find(|(_, (name, _))| *name == member);
@@ -367,7 +369,8 @@ impl SortedSet {
     }
 }
 
-/// A test that is true for all elements of the ordered tree up to the member with this number, which stands at `place`.
+/// A test that is true for all elements of the ordered tree up to the member with this number, which stands
+/// at `place`.
 fn up_to<'a>(store: &'a MemberStore, number: u32, place: (&'a [u8], f64)) -> impl Fn(&Ranked) -> bool + 'a {
     let below = move |known: &[u8], other: f64| compare((known, other), place).is_lt();
     move |ranked| ranked.number == number || ranked.is_before(store, place.1, &below)

@@ -1,7 +1,7 @@
-//! A hash table that grows without a pause and whose scans survive growth (extendible hashing). Elements are kept in
-//! segments of bounded size, each for a range of hashes. A full segment splits in two, and two nearly empty ones are merged,
-//! so no step moves more elements than one segment holds. A scan walks the hashes in order. Its cursor is a hash, so it
-//! means the same before and after a split.
+//! A hash table that grows without a pause and whose scans survive growth (extendible hashing). Elements are
+//! kept in segments of bounded size, each for a range of hashes. A full segment splits in two, and two nearly
+//! empty ones are merged, so no step moves more elements than one segment holds. A scan walks the hashes in
+//! order. Its cursor is a hash, so it means the same before and after a split.
 //!
 //! ```text
 //! small: one segment
@@ -13,8 +13,8 @@ use super::key_hash::{CURSOR_BITS, hash_of, scan_position};
 use super::prefetch::prefetch;
 use super::segment_table::SegmentTable;
 
-/// Most elements of a segment before it splits, and so the most that one insertion moves. It is the number that 32 lines of
-/// seven elements take before they grow, so a full segment has no unused lines.
+/// Most elements of a segment before it splits, and so the most that one insertion moves. It is the number
+/// that 32 lines of seven elements take before they grow, so a full segment has no unused lines.
 const SEGMENT_MAX: usize = 201;
 /// Two neighbouring segments are merged when they have no more elements than this together.
 const MERGE_MAX: usize = SEGMENT_MAX / 2;
@@ -54,8 +54,8 @@ impl<T: Keyed> KeySource<T> for KeyInElement {
     }
 }
 
-/// A hash table. Its methods get keys through `keys`, which must return the same key for an element as long as the element
-/// is in the table.
+/// A hash table. Its methods get keys through `keys`, which must return the same key for an element as long
+/// as the element is in the table.
 pub struct Table<T>(Form<T>);
 
 enum Form<T> {
@@ -121,21 +121,21 @@ impl<T> Table<T> {
         }
     }
 
-    /// Begins to fetch the line that most likely holds the element of this hash. In a large table this first reads directory
-    /// and segment, and waits for them.
+    /// Begins to fetch the line that most likely holds the element of this hash. In a large table this first
+    /// reads directory and segment, and waits for them.
     pub fn prefetch_home(&self, hash: u64) {
         self.segment_of(hash).prefetch_home(hash);
     }
 
-    /// Begins to fetch what [`Table::get`] will read for a key of this hash after the table itself. It waits for the line
-    /// that [`Table::prefetch_home`] fetches.
+    /// Begins to fetch what [`Table::get`] will read for a key of this hash after the table itself. It waits
+    /// for the line that [`Table::prefetch_home`] fetches.
     pub fn prefetch_elements(&self, keys: &impl KeySource<T>, hash: u64) {
         self.segment_of(hash).for_each_candidate(hash, |element| keys.prefetch(element));
     }
 
-    /// Begins to fetch the memory that lookups of these hashes will read. A lookup is a chain of reads, each of which
-    /// depends on the one before. Memory answers many independent reads as quickly as one, so this does the first read of
-    /// all lookups, then the second of all, and so on.
+    /// Begins to fetch the memory that lookups of these hashes will read. A lookup is a chain of reads, each
+    /// of which depends on the one before. Memory answers many independent reads as quickly as one, so this
+    /// does the first read of all lookups, then the second of all, and so on.
     pub(crate) fn prefetch(&self, keys: &impl KeySource<T>, hashes: &[u64]) {
         if let Form::Many(many) = &self.0 {
             hashes.iter().for_each(|&hash| prefetch(&many.segments[many.segment_index(scan_position(hash))]));
@@ -225,8 +225,9 @@ impl<T> Table<T> {
             let elements = match &self.0 {
                 Form::One(elements) => elements,
                 Form::Many(many) => {
-                    // Segments that the directory names more often are drawn more often. So a drawn segment is kept with a
-                    // probability that corrects this, and that is proportional to its number of elements.
+                    // Segments that the directory names more often are drawn more often. So a drawn segment
+                    // is kept with a probability that corrects this, and that is proportional to its number
+                    // of elements.
                     let drawn = many.directory[rng.usize(..many.directory.len())] as usize;
                     let segment = &many.segments[drawn];
                     let named = 1usize << (many.depth - segment.depth);
@@ -237,7 +238,8 @@ impl<T> Table<T> {
                     &segment.elements
                 }
             };
-            // The segment has at least one element, so this ends. All places are equally likely, so all elements are, too.
+            // The segment has at least one element, so this ends. All places are equally likely, so all
+            // elements are, too.
             loop {
                 if let Some(element) = elements.at_random_place(rng) {
                     return Some(element);
@@ -246,9 +248,9 @@ impl<T> Table<T> {
         }
     }
 
-    /// Calls `show` with about `count` elements from `cursor` on (0: from the beginning). Returns the cursor with which to
-    /// go on, or 0 when all were shown. An element that is in the table during a whole scan is shown at least once, whatever
-    /// is added or removed meanwhile.
+    /// Calls `show` with about `count` elements from `cursor` on (0: from the beginning). Returns the cursor
+    /// with which to go on, or 0 when all were shown. An element that is in the table during a whole scan is
+    /// shown at least once, whatever is added or removed meanwhile.
     pub fn scan<'t>(
         &'t self,
         keys: &impl KeySource<T>,
@@ -272,9 +274,9 @@ impl<T> Table<T> {
                 .map(|element| (order(element), element))
                 .filter(|(order, _)| *order >= cursor)
                 .collect();
-            // `next` is the end of this segment, or the first order before it for which there is no room. Elements
-            // before `next` are shown in any order. Elements of one order are shown together, because a cursor
-            // cannot stand between them.
+            // `next` is the end of this segment, or the first order before it for which there is no room.
+            // Elements before `next` are shown in any order. Elements of one order are shown together,
+            // because a cursor cannot stand between them.
             let bits = CURSOR_BITS - depth;
             let mut next = ((cursor >> bits) + 1) << bits;
             let room = count.max(1) - shown;
@@ -440,10 +442,10 @@ impl<T> Many<T> {
     }
 }
 
-/// Splits a segment's elements by one bit of their order: first those without the bit, then those with it. Both halves
-/// get room for a full segment at once. If they grew in steps a large set would take more memory, not less (one of 5
-/// million: 34 bytes a member instead of 31), because blocks of all the smaller sizes would be left over. It would
-/// also take a fifth longer.
+/// Splits a segment's elements by one bit of their order: first those without the bit, then those with it.
+/// Both halves get room for a full segment at once. If they grew in steps a large set would take more memory,
+/// not less (one of 5 million: 34 bytes a member instead of 31), because blocks of all the smaller sizes
+/// would be left over. It would also take a fifth longer.
 fn split_elements<T>(
     elements: SegmentTable<T>,
     keys: &impl KeySource<T>,

@@ -216,7 +216,8 @@ fn random_elements_are_spread_over_all() {
             hits[table.random(&mut rng).unwrap().value() as usize] += 1;
         }
         let hits = &hits[removed as usize..];
-        // Chi squared over as many degrees of freedom as there are elements: the mean is 1, its deviation sqrt(2/n).
+        // Chi squared over as many degrees of freedom as there are elements: the mean is 1, its deviation
+        // sqrt(2/n).
         let surprise = hits.iter().map(|&hits| (f64::from(hits) - 20.0).powi(2) / 20.0).sum::<f64>();
         let surprise = surprise / hits.len() as f64;
         assert!((surprise - 1.0).abs() < 5.0 * (2.0 / hits.len() as f64).sqrt(), "{surprise}");

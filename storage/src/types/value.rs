@@ -24,8 +24,8 @@ pub enum Value {
     Stream(Box<Stream>),
 }
 
-/// A borrowed string, in the form in which it is stored. It has no `==`, because digits can be stored in either form; compare
-/// [`Self::bytes`].
+/// A borrowed string, in the form in which it is stored. It has no `==`, because digits can be stored in
+/// either form; compare [`Self::bytes`].
 #[derive(Clone, Copy, Debug)]
 pub enum StringRef<'a> {
     /// The decimal form of this integer.
@@ -35,7 +35,8 @@ pub enum StringRef<'a> {
 }
 
 impl<'a> StringRef<'a> {
-    /// The form in which a string of these bytes is stored: an integer if the bytes are the decimal form of one.
+    /// The form in which a string of these bytes is stored: an integer if the bytes are the decimal form of
+    /// one.
     pub fn of(bytes: &'a [u8]) -> Self {
         match parse_i64(bytes) {
             Some(number) => Self::Int(number),

@@ -1,5 +1,6 @@
-//! FORMAT: one value as bytes, for `Mutation::Restore`, slot images and copies. It does not depend on the form in memory.
-//! All numbers are little endian. The first byte of every value is its version; the newest is [`VALUE_FORMAT_VERSION`].
+//! FORMAT: one value as bytes, for `Mutation::Restore`, slot images and copies. It does not depend on the
+//! form in memory. All numbers are little endian. The first byte of every value is its version; the newest is
+//! [`VALUE_FORMAT_VERSION`].
 //!
 //! ```text
 //! value  = version u8 | type u8 | contents
@@ -12,10 +13,10 @@
 //! hash   = 6: count u64 | (field, expiry u64, value)…   when fields expire; expiry in ms since 1970, or 0: it does not expire
 //! ```
 //!
-//! Streams and hashes with fields that expire came with version 2. All other types are still written as version 1.
-//! A collection is never empty, except a stream, which has its counters. No field or member occurs twice, and no score is
-//! NaN. A large value need not be in memory as bytes: [`encode_chunks`] writes it piece by piece, and [`Decoder`] reads
-//! pieces that are cut anywhere.
+//! Streams and hashes with fields that expire came with version 2. All other types are still written as
+//! version 1. A collection is never empty, except a stream, which has its counters. No field or member occurs
+//! twice, and no score is NaN. A large value need not be in memory as bytes: [`encode_chunks`] writes it
+//! piece by piece, and [`Decoder`] reads pieces that are cut anywhere.
 
 use super::entry::STRING_MAX;
 use super::list::ListEnd;
@@ -54,7 +55,8 @@ pub enum ValueFault {
         /// Type as read.
         kind: u8,
     },
-    /// An empty collection, a field or member that occurs twice, a score that is not a number, or a string that is too long.
+    /// An empty collection, a field or member that occurs twice, a score that is not a number, or a string
+    /// that is too long.
     #[error("a value has invalid contents, up to byte {0}")]
     Contents(usize),
 }
@@ -182,7 +184,8 @@ impl PartWriter {
         Self { kind: kind_of(value), count: 0, items: Vec::new() }
     }
 
-    /// Adds a field of this hash with its value. Adds its expiry, too, when the parts are of a hash with fields that expire.
+    /// Adds a field of this hash with its value. Adds its expiry, too, when the parts are of a hash with
+    /// fields that expire.
     pub(crate) fn field(&mut self, hash: &Hash, field: &[u8], value: &[u8]) {
         if self.kind == HASH {
             return self.item(&[field, value]);
@@ -243,7 +246,8 @@ impl PartWriter {
 /// Adds the items of a further part to a value; for a string, its bytes.
 ///
 /// # Errors
-/// When the part is not a value, is of another type, or names something that is in `value` already. `value` is lost then.
+/// When the part is not a value, is of another type, or names something that is in `value` already. `value`
+/// is lost then.
 pub(crate) fn append_part(value: Value, part: &[u8]) -> Result<Value, ValueFault> {
     let mut reader = Reader { bytes: part, at: 0 };
     let begun = begin(&mut reader)?;
@@ -311,8 +315,8 @@ impl<'a> Item<'a> {
     }
 }
 
-/// The items of a collection's bytes. `None` for a string, a stream and a hash with fields that expire, and when the bytes
-/// are not a value.
+/// The items of a collection's bytes. `None` for a string, a stream and a hash with fields that expire, and
+/// when the bytes are not a value.
 pub(crate) fn items(value: &[u8]) -> Option<Vec<Item<'_>>> {
     let mut reader = Reader { bytes: value, at: 0 };
     let [_version, kind] = reader.array()?;
@@ -332,8 +336,8 @@ pub(crate) fn items(value: &[u8]) -> Option<Vec<Item<'_>>> {
     Some(items)
 }
 
-/// Calls `each` with every field of a hash's bytes, and with every member of a set's or a sorted set's. It stops where the bytes
-/// are not a value.
+/// Calls `each` with every field of a hash's bytes, and with every member of a set's or a sorted set's. It
+/// stops where the bytes are not a value.
 pub(crate) fn each_name(value: &[u8], mut each: impl FnMut(&[u8])) {
     let mut reader = Reader { bytes: value, at: HEADER_SIZE + COUNT_SIZE };
     let kind = value.get(1).copied().unwrap_or(STRING);
@@ -359,8 +363,9 @@ fn next_name<'a>(kind: u8, reader: &mut Reader<'a>) -> Option<&'a [u8]> {
     Some(name)
 }
 
-/// Splits the value of a stream, or of a hash with fields that expire, into values of about `part_bytes` bytes, each with some of
-/// its items. [`append_part`] puts them together again. `None` for other types, whose items other mutations can add.
+/// Splits the value of a stream, or of a hash with fields that expire, into values of about `part_bytes`
+/// bytes, each with some of its items. [`append_part`] puts them together again. `None` for other types,
+/// whose items other mutations can add.
 pub(crate) fn split_value(value: &[u8], part_bytes: usize) -> Option<Vec<Vec<u8>>> {
     let mut reader = Reader { bytes: value, at: 0 };
     let kind = match reader.array()? {
@@ -553,7 +558,8 @@ fn begin(reader: &mut Reader<'_>) -> Result<Option<Begun>, ValueFault> {
     }
 }
 
-/// Reads one item into the collection. `None`: the item is not complete yet. `false`: the collection must not have it.
+/// Reads one item into the collection. `None`: the item is not complete yet. `false`: the collection must not
+/// have it.
 fn item(kind: u8, value: &mut Value, reader: &mut Reader<'_>) -> Option<bool> {
     Some(match value {
         Value::Hash(hash) if kind == EXPIRING_HASH => {

@@ -1,5 +1,5 @@
-//! The changes that were made to a store, and the comparison with what it contains. A checkpoint and the rest of the log must give what
-//! all changes give.
+//! The changes that were made to a store, and the comparison with what it contains. A checkpoint and the rest
+//! of the log must give what all changes give.
 
 use std::borrow::Borrow;
 use std::collections::BTreeSet;
@@ -15,7 +15,8 @@ pub struct Change {
     pub mutation: Mutation<'static>,
 }
 
-/// Makes a random change. Returns `None` when it had no effect, or when the log has failed (a real node would stop serving).
+/// Makes a random change. Returns `None` when it had no effect, or when the log has failed (a real node would
+/// stop serving).
 pub fn make_change(store: &Store, rng: &mut fastrand::Rng) -> Option<Change> {
     let key = format!("key{}", rng.u32(..24)).into_bytes();
     let value: Vec<u8> = (0..rng.usize(..700)).map(|_| rng.u8(..)).collect();

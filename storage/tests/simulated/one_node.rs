@@ -1,5 +1,6 @@
-//! One node on a simulated disk. It writes, syncs and takes checkpoints while its disk has faults, and it dies and starts again several
-//! times. After each death everything that was acknowledged must be there, and the data must be what the log alone would give.
+//! One node on a simulated disk. It writes, syncs and takes checkpoints while its disk has faults, and it
+//! dies and starts again several times. After each death everything that was acknowledged must be there, and
+//! the data must be what the log alone would give.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -79,7 +80,8 @@ impl Node {
         }
         self.die();
         if self.rng.u32(..3) == 0 {
-            // The node dies once more while it starts. An error of this start does not count if the disk had already gone.
+            // The node dies once more while it starts. An error of this start does not count if the disk had
+            // already gone.
             self.limit_changes(60);
             let finding = self.start().err().filter(|_| !self.disk.has_stopped(Path::new(ROOT)));
             finding.map_or(Ok(()), Err)?;
@@ -158,7 +160,8 @@ impl Node {
                 self.note(format_args!("{finding}"));
                 Ok(())
             }
-            // If the log could not be synced, it has failed. Records that were never durable may then be lost from the flipped bit on.
+            // If the log could not be synced, it has failed. Records that were never durable may then be lost
+            // from the flipped bit on.
             Err(finding) if is_synced => Err(format!("byte {at:?} of {} rotted: {finding}", path.display())),
             _ => Ok(()),
         }
@@ -187,8 +190,8 @@ impl Node {
     }
 
     fn checkpoint(&mut self, store: &Store) {
-        // Sometimes the images are written, but the header that says so is not. The images then contain records that are still in the
-        // log.
+        // Sometimes the images are written, but the header that says so is not. The images then contain
+        // records that are still in the log.
         let is_half = self.rng.u32(..3) == 0;
         let header = Path::new(ROOT).join("node.new");
         if is_half {

@@ -1,4 +1,5 @@
-//! Errors that the simulation has found before, and promises of the simulated disk, each in a test of its own.
+//! Errors that the simulation has found before, and promises of the simulated disk, each in a test of its
+//! own.
 
 use std::path::Path;
 use std::rc::Rc;

@@ -1,7 +1,7 @@
-//! Two nodes of one shard, each on a machine of its own. One writes and sends its log, the other follows. They change roles, truncate
-//! records that they do not have in common, copy all data when the log does not reach back far enough, and die in the middle of any of
-//! this. Each node must always contain exactly what its own log says, and keep what was durable. As long as no disk has a fault, no
-//! operation may be refused.
+//! Two nodes of one shard, each on a machine of its own. One writes and sends its log, the other follows.
+//! They change roles, truncate records that they do not have in common, copy all data when the log does not
+//! reach back far enough, and die in the middle of any of this. Each node must always contain exactly what
+//! its own log says, and keep what was durable. As long as no disk has a fault, no operation may be refused.
 
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -326,7 +326,8 @@ impl Pair {
             self.members[self.master].changes.iter().filter(|change| end < change.end && change.end <= to);
         let new_changes: Vec<Rc<Change>> = new_changes.cloned().collect();
         let taken = replica.append_received(from, &bytes);
-        // The end of the replica's log shows what it has, no matter whether the records were accepted, refused, or accepted in part.
+        // The end of the replica's log shows what it has, no matter whether the records were accepted,
+        // refused, or accepted in part.
         let end = replica.log().end().lsn;
         let new_changes = new_changes.into_iter().filter(|change| change.end <= end);
         self.members[1 - self.master].changes.extend(new_changes);

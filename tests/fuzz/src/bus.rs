@@ -66,8 +66,8 @@ pub fn gossip(input: &[u8]) {
     assert_eq!(format!("{again:?}"), text);
 }
 
-/// Requests, answers, changes and the registry of the metadata group. The registry must accept any change that the group
-/// has decided.
+/// Requests, answers, changes and the registry of the metadata group. The registry must accept any change
+/// that the group has decided.
 pub fn metadata(input: &[u8]) {
     let Some((&kind, input)) = input.split_first() else { return };
     match kind % 4 {

@@ -69,8 +69,8 @@ fn reply_end(bytes: &[u8]) -> Option<usize> {
     }
 }
 
-/// Everything that a command can reply must be a valid reply, in both versions of the protocol. What another node replies is read without a
-/// panic, whatever it is.
+/// Everything that a command can reply must be a valid reply, in both versions of the protocol. What another
+/// node replies is read without a panic, whatever it is.
 pub fn replies(input: &[u8]) {
     let mut unread = input;
     while Answer::read(&mut unread).is_some() {}
@@ -146,8 +146,8 @@ pub fn redis_conf(input: &[u8]) {
     }
 }
 
-/// Type and contents of a payload for RESTORE; version and CRC are added here. A payload that can be read must be written as a payload of
-/// the same value.
+/// Type and contents of a payload for RESTORE; version and CRC are added here. A payload that can be read
+/// must be written as a payload of the same value.
 pub fn redis_payload(input: &[u8]) {
     let Ok(value) = redis_payload::read(&redis_payload::seal(input.to_vec())) else { return };
     let Some(written) = redis_payload::write(value.as_ref(), 0) else { return };

@@ -51,8 +51,8 @@ fn record_of(body: &[u8], kind: RecordKind, sequence: u64, lsn: Lsn) -> Vec<u8> 
     record
 }
 
-/// Bodies of records, applied one after the other as a replica or a starting node does. A body that does not fit
-/// is refused.
+/// Bodies of records, applied one after the other as a replica or a starting node does. A body that does not
+/// fit is refused.
 pub fn mutations(mut input: &[u8]) {
     let slots = Slots::default();
     let (mut lsn, mut sequence) = (Lsn(100), 1);

@@ -1,4 +1,5 @@
-//! Runs a target under libFuzzer. `HOLDFAST_FUZZ_TARGET` names the target; the command line is libFuzzer's. See `tests/fuzz/run`.
+//! Runs a target under libFuzzer. `HOLDFAST_FUZZ_TARGET` names the target; the command line is libFuzzer's.
+//! See `tests/fuzz/run`.
 #![no_main]
 
 use std::sync::LazyLock;

@@ -1,4 +1,5 @@
-//! The first inputs of every search, made by the formats' own writers. So they always have the present version.
+//! The first inputs of every search, made by the formats' own writers. So they always have the present
+//! version.
 
 use std::borrow::Cow;
 

@@ -1,6 +1,7 @@
-//! Feeds every target with its kept corpus, then for a moment with random changes of it; `.ci/long` takes longer. The changes are the
-//! same in every run. `HOLDFAST_TEST_SECONDS` (for each target) or `HOLDFAST_TEST_SEED` make a run with others. An input that breaks a
-//! target is written to the test's directory. Add it to the corpus together with the repair.
+//! Feeds every target with its kept corpus, then for a moment with random changes of it; `.ci/long` takes
+//! longer. The changes are the same in every run. `HOLDFAST_TEST_SECONDS` (for each target) or
+//! `HOLDFAST_TEST_SEED` make a run with others. An input that breaks a target is written to the test's
+//! directory. Add it to the corpus together with the repair.
 
 /// Whether tests run in full.
 #[path = "../../src/long_run.rs"]

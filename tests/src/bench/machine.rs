@@ -11,7 +11,8 @@ pub struct Cores {
 }
 
 impl Cores {
-    /// Takes the first core for the servers and the second for the load, if there are two and `taskset` is installed.
+    /// Takes the first core for the servers and the second for the load, if there are two and `taskset` is
+    /// installed.
     pub fn choose() -> Self {
         let asked =
             Command::new("taskset").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();

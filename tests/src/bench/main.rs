@@ -1,13 +1,14 @@
-//! `holdfast-bench`: puts the same load on holdfast-server and redis-server, in turn and with the same options, and reports the
-//! ratios.
+//! `holdfast-bench`: puts the same load on holdfast-server and redis-server, in turn and with the same
+//! options, and reports the ratios.
 //!
-//! * `cargo run --profile dist -p holdfast-tests --bin holdfast-bench -- --all`: measures every row of the table in docs/performance.md
-//!   against its goal, in about 25 minutes, and writes that document. `--section NAME` measures only one section of it.
+//! * `cargo run --profile dist -p holdfast-tests --bin holdfast-bench --
+//!   --all`: measures every row of the table in docs/performance.md against its goal, in about 25 minutes,
+//!   and writes that document. `--section NAME` measures only one section of it.
 //! * Without these options: only redis-benchmark's tests, by default all of its default list.
 //!
-//! Both servers run all the time. Each round measures every test on one server and then on the other; the order changes from round
-//! to round. So the two measurements of a pair are moments apart, and the noise of a busy machine mostly hits both. Modules in
-//! layer order, lowest first.
+//! Both servers run all the time. Each round measures every test on one server and then on the other; the
+//! order changes from round to round. So the two measurements of a pair are moments apart, and the noise of a
+//! busy machine mostly hits both. Modules in layer order, lowest first.
 
 /// The command line.
 mod options;
@@ -55,8 +56,8 @@ use crate::servers::{Kind, Launch, Server};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    // The measured node runs from this very binary, so that one `cargo run --release` builds everything that is
-    // needed.
+    // The measured node runs from this very binary, so that one `cargo run --release` builds everything that
+    // is needed.
     let mut arguments = std::env::args_os().skip(1).peekable();
     if arguments.peek().is_some_and(|first| first == servers::NODE_VERB) {
         return holdfast_server::main(arguments.skip(1).collect());

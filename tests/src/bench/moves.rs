@@ -1,6 +1,7 @@
-//! `--moves`: measures what clients see while a third of the slots moves to another master. Two masters run on this machine, and the first
-//! one has all keys: strings, and some sets that are a thousand times larger. Clients read and write keys of all slots, each one request at
-//! a time. holdfast moves the slots by CLUSTER MIGRATESLOTS, redis-server by `redis-cli --cluster reshard`.
+//! `--moves`: measures what clients see while a third of the slots moves to another master. Two masters run
+//! on this machine, and the first one has all keys: strings, and some sets that are a thousand times larger.
+//! Clients read and write keys of all slots, each one request at a time. holdfast moves the slots by CLUSTER
+//! MIGRATESLOTS, redis-server by `redis-cli --cluster reshard`.
 
 use std::fmt::Write as _;
 use std::path::Path;

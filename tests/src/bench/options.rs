@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::Parser;
 
-/// Runs redis-benchmark against holdfast-server and redis-server in turn and prints the ratios of rate and of server CPU per request
+/// Runs redis-benchmark against holdfast-server and redis-server in turn and prints the ratios of rate and of
+/// server CPU per request
 #[derive(Clone, Parser)]
 #[command(name = "holdfast-bench", max_term_width = 100)]
 pub struct Options {
@@ -32,18 +33,19 @@ pub struct Options {
     /// Run both servers as cluster nodes that own all slots
     #[arg(long)]
     pub cluster: bool,
-    /// Instead, measure SETs to a master with a replica: holdfast with write-ack in-sync and local, redis-server with and without
-    /// WAIT 1
+    /// Instead, measure SETs to a master with a replica: holdfast with write-ack in-sync and local,
+    /// redis-server with and without WAIT 1
     #[arg(long)]
     pub replicated: bool,
-    /// Instead, measure what clients see while a third of the slots moves to another master, on holdfast and on
-    /// redis-server
+    /// Instead, measure what clients see while a third of the slots moves to another master, on holdfast and
+    /// on redis-server
     #[arg(long)]
     pub moves: bool,
     /// Seconds of each run of --replicated, and of the measurement that --moves makes before slots move
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     pub seconds: u64,
-    /// Measure every row of the table in docs/performance.md, and write that document and its plots; see --docs
+    /// Measure every row of the table in docs/performance.md, and write that document and its plots; see
+    /// --docs
     #[arg(long)]
     pub all: bool,
     /// Measure only these sections of --all, separated by commas, and print the report

@@ -1,5 +1,5 @@
-//! Draws plots as SVG: groups of bars, and lines. Readers see them on white and on black pages, so they have a background
-//! of their own.
+//! Draws plots as SVG: groups of bars, and lines. Readers see them on white and on black pages, so they have
+//! a background of their own.
 
 use anyhow::{Result, anyhow};
 use plotters::prelude::*;

@@ -1,6 +1,7 @@
-//! `--replicated`: measures what it costs to acknowledge a write only when two nodes have it. SETs go to a master with one replica,
-//! both on this machine: holdfast with `write-ack in-sync` and with `local`, redis-server without and with a `WAIT 1 0` after each SET
-//! (in the same packet). The order changes from round to round.
+//! `--replicated`: measures what it costs to acknowledge a write only when two nodes have it. SETs go to a
+//! master with one replica, both on this machine: holdfast with `write-ack in-sync` and with `local`,
+//! redis-server without and with a `WAIT 1 0` after each SET (in the same packet). The order changes from
+//! round to round.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -99,8 +100,8 @@ impl Shard {
         let is_in_sync = options.contains(&"in-sync");
         let deadline = Instant::now() + PATIENCE;
         loop {
-            // Only `write-ack in-sync` has an in-sync set. The replica joins it when it has acknowledged something, so
-            // write first.
+            // Only `write-ack in-sync` has an in-sync set. The replica joins it when it has acknowledged
+            // something, so write first.
             let is_served = ask(0, &["SET", "ready", "yes"])?.is_ok();
             let info = ask(0, &["INFO", "replication"])?.text();
             if is_served && info.contains("state=online") && (!is_in_sync || info.contains("in_sync=1")) {

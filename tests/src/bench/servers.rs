@@ -16,7 +16,8 @@ use crate::machine::{CoreChoice, Cores};
 pub const NODE_VERB: &str = "server";
 /// Options of both servers: the log is on and is synced about once a second.
 pub const OPTIONS: &[&str] = &["--appendonly", "yes", "--appendfsync", "everysec", "--save", ""];
-/// The list that the LRANGE tests read. redis-benchmark would fill one in the same run, and that would be measured too.
+/// The list that the LRANGE tests read. redis-benchmark would fill one in the same run, and that would be
+/// measured too.
 pub const RANGE_LIST: &str = "bench:range";
 /// How long a server may take to start, to answer as expected, or to end a rewrite.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -81,7 +82,8 @@ impl Launch {
         self
     }
 
-    /// Turns automatic checkpoints and rewrites off: one of them could run while the other server is measured.
+    /// Turns automatic checkpoints and rewrites off: one of them could run while the other server is
+    /// measured.
     pub fn without_rewrites(self) -> Self {
         let launch = self.with(Kind::Holdfast, &["--checkpoint-log-size", "64gb"]);
         launch.with(Kind::Redis, &["--auto-aof-rewrite-percentage", "0"])
@@ -325,8 +327,8 @@ impl Drop for Server {
         if let Err(error) = self.kill() {
             eprintln!("holdfast-bench: {error:#}");
         }
-        // Remove the data now, because the data of all sections could fill the disk. The parent directory is removed at
-        // the end of the run.
+        // Remove the data now, because the data of all sections could fill the disk. The parent directory is
+        // removed at the end of the run.
         if let Err(error) = std::fs::remove_dir_all(&self.directory) {
             eprintln!("holdfast-bench: {} cannot be removed: {error}", self.directory.display());
         }

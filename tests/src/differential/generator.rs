@@ -1,5 +1,5 @@
-//! Random sequences of steps: commands on keys of all types, transactions that other clients disturb, scripts, keys that expire, and
-//! kills of the node.
+//! Random sequences of steps: commands on keys of all types, transactions that other clients disturb,
+//! scripts, keys that expire, and kills of the node.
 
 use fastrand::Rng;
 
@@ -172,9 +172,9 @@ impl Maker {
 
     /// Runs a command on this client while another one may watch keys.
     fn disturb(&mut self, client: usize) {
-        // The two servers disagree about what these commands change for WATCH. In Redis, LTRIM changes a list even when it removes nothing,
-        // and a new group does not change a stream. In holdfast it is the other way round. Neither lets a client miss a change of data that
-        // it can read.
+        // The two servers disagree about what these commands change for WATCH. In Redis, LTRIM changes a list
+        // even when it removes nothing, and a new group does not change a stream. In holdfast it is the other
+        // way round. Neither lets a client miss a change of data that it can read.
         const JUDGED_OTHERWISE: [&[u8]; 2] = [b"ltrim", b"xgroup"];
         let words = self.command();
         if !JUDGED_OTHERWISE.contains(&words[0].to_ascii_lowercase().as_slice()) {

@@ -1,6 +1,6 @@
-//! Sends random commands, transactions and scripts to a node and to redis-server. Both must give the same answers and end with
-//! the same data. When they differ, the sequence is reduced to a short one that still shows the difference. Modules in layer
-//! order, lowest first.
+//! Sends random commands, transactions and scripts to a node and to redis-server. Both must give the same
+//! answers and end with the same data. When they differ, the sequence is reduced to a short one that still
+//! shows the difference. Modules in layer order, lowest first.
 
 // The tests of the server's command handlers use these modules, too, to generate commands and to compare
 // replies.

@@ -59,7 +59,8 @@ impl Pair {
     /// Starts both servers. The options are those of the node.
     pub fn start(binary: Binary, directory: &Path, options: &[&str]) -> Self {
         let node = Node::started(binary, &directory.join("ours"), options);
-        // redis-server looks this many times a second for blocked clients whose timeout is over. Hashes get a node's default limit.
+        // redis-server looks this many times a second for blocked clients whose timeout is over. Hashes get a
+        // node's default limit.
         let options = ["--save", "", "--hz", "500", "--hash-max-listpack-entries", "128"];
         let mut redis = Node::of_program(&["redis-server"], &directory.join("theirs"), &options);
         redis.start();

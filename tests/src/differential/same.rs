@@ -43,7 +43,8 @@ fn may_differ(words: &Words, ours: &Reply, theirs: &Reply) -> bool {
     match (words[0].to_ascii_lowercase().as_slice(), ours, theirs) {
         // DBSIZE counts expired keys until something has accessed them.
         (b"dbsize", Reply::Integer(_), Reply::Integer(_)) => true,
-        // Small sets and lists are encoded as a listpack since Redis 7.2; older versions use a hashtable and a quicklist.
+        // Small sets and lists are encoded as a listpack since Redis 7.2; older versions use a hashtable and
+        // a quicklist.
         (b"object", Reply::Bulk(ours), Reply::Bulk(theirs)) => {
             ours == "listpack" && (theirs == "hashtable" || theirs == "quicklist")
         }

@@ -6,8 +6,8 @@ use super::generator::Sequence;
 use super::pair::{Difference, Pair};
 use super::step::Step;
 
-/// Returns the shortest sequence that was found, and the difference that it shows. Steps are left out as long as the answers to the same
-/// command still differ, for at most `patience`.
+/// Returns the shortest sequence that was found, and the difference that it shows. Steps are left out as long
+/// as the answers to the same command still differ, for at most `patience`.
 pub fn shrink(
     pair: &mut Pair,
     sequence: &Sequence,

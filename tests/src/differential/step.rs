@@ -11,8 +11,9 @@ pub const CLIENTS: usize = 2;
 /// In a script's command, the string that an earlier command of the script has returned last.
 pub const LAST_STRING: &[u8] = b"<last>";
 
-/// Calls the commands that it gets as words: `call` or `pcall`, the version of RESP, and for each command the number of its words and the
-/// words. It takes no string from commands whose answers may differ ([`super::same`]).
+/// Calls the commands that it gets as words: `call` or `pcall`, the version of RESP, and for each command the
+/// number of its words and the words. It takes no string from commands whose answers may differ
+/// ([`super::same`]).
 const CALL_ALL: &str = "\
 local function call_all(words)
   redis.setresp(tonumber(words[2]))
@@ -112,8 +113,8 @@ impl Step {
         }
     }
 
-    /// Whether a command of this step begins with one of these texts, which are separated by commas. The command
-    /// is compared as [`shown`] prints it, in lower case.
+    /// Whether a command of this step begins with one of these texts, which are separated by commas. The
+    /// command is compared as [`shown`] prints it, in lower case.
     pub fn begins_with(&self, texts: &str) -> bool {
         let of_script = if let Self::Script { calls, .. } = self { calls.as_slice() } else { &[] };
         let commands =

@@ -22,8 +22,8 @@ pub enum ConflictKind {
     NeverWritten,
     /// A read of a value that only a write that certainly failed can have written.
     FailedWriteSeen,
-    /// A read of a value that was written, but was not there at the time of the read. The read is stale, or a later
-    /// write was lost.
+    /// A read of a value that was written, but was not there at the time of the read. The read is stale, or a
+    /// later write was lost.
     OldValue,
     /// A write whose answer or condition does not fit: an update was lost.
     LostUpdate,
@@ -38,16 +38,16 @@ pub struct Conflict {
     pub operation: Operation,
     /// What the register may have held when the operation ended.
     pub states: Vec<State>,
-    /// The smallest set of contradicting operations that was found, in the order of their begin. `operation` is one of
-    /// them.
+    /// The smallest set of contradicting operations that was found, in the order of their begin. `operation`
+    /// is one of them.
     pub part: Vec<Operation>,
     /// Number of all operations on the key.
     pub of: usize,
 }
 
 impl Conflict {
-    /// Reduces a history that has become contradictory at the end of `operations[at]`. `seen` are the states that any order
-    /// leads to.
+    /// Reduces a history that has become contradictory at the end of `operations[at]`. `seen` are the states
+    /// that any order leads to.
     pub(super) fn of(operations: &[Operation], at: usize, states: Vec<State>, seen: BTreeSet<State>) -> Self {
         let operation = operations[at].clone();
         let mut seen: Vec<State> = seen.into_iter().collect();
@@ -94,8 +94,8 @@ struct Reducer {
 }
 
 impl Reducer {
-    /// Whether these operations are found to contradict each other, whichever of these states the register held before
-    /// them.
+    /// Whether these operations are found to contradict each other, whichever of these states the register
+    /// held before them.
     fn contradict(&mut self, operations: &[Operation], initial: &[State]) -> bool {
         let allowed = self.work.min(WORK_PER_ATTEMPT);
         let mut left = allowed;
@@ -119,8 +119,8 @@ fn shortest_part(operations: &[Operation], wrong: &Operation, initial: &[State])
         let is_in = |one: &&Operation| one.outcome == Outcome::Unknown || one.returned >= start;
         until.iter().filter(is_in).cloned().collect()
     };
-    // The later a part begins, the more orders explain it. So a binary search finds the latest beginning that is
-    // still contradictory.
+    // The later a part begins, the more orders explain it. So a binary search finds the latest beginning that
+    // is still contradictory.
     let mut starts: Vec<Tick> =
         until.iter().map(|operation| operation.returned).filter(|&at| at <= end).collect();
     starts.sort_unstable();
@@ -147,8 +147,8 @@ fn ended_by(operation: &Operation, end: Tick) -> Operation {
     operation
 }
 
-/// Leaves out what makes no difference: a read, if the rest is contradictory without it; a write, if the rest is contradictory
-/// even when that write may have happened at any later time or never.
+/// Leaves out what makes no difference: a read, if the rest is contradictory without it; a write, if the rest
+/// is contradictory even when that write may have happened at any later time or never.
 fn remove_unneeded(part: &mut Vec<Operation>, wrong: &Operation, initial: &[State], reducer: &mut Reducer) {
     part.retain(|operation| operation.outcome != Outcome::Failed);
     let mut relaxed: Vec<Operation> = Vec::new();

@@ -1,5 +1,6 @@
-//! Judges elements that are handed to one of several workers: by a list that workers pop from, or by a stream that a group reads. Each
-//! element must go to one worker. No element may be lost once its addition was acknowledged, and none may come back once its end was.
+//! Judges elements that are handed to one of several workers: by a list that workers pop from, or by a stream
+//! that a group reads. Each element must go to one worker. No element may be lost once its addition was
+//! acknowledged, and none may come back once its end was.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -80,8 +81,8 @@ impl Deliveries {
         self.handed_out.len()
     }
 
-    /// Everything that is wrong. `waiting` are the elements that wait for a worker at the end, `unfinished` those
-    /// that a worker has got and not finished.
+    /// Everything that is wrong. `waiting` are the elements that wait for a worker at the end, `unfinished`
+    /// those that a worker has got and not finished.
     pub fn judge(&self, waiting: &[u64], unfinished: &[u64]) -> Vec<String> {
         let mut complaints = self.complaints.clone();
         let mut left = BTreeSet::new();

@@ -1,6 +1,6 @@
-//! Judges sets to which each element is added once, by one client. An element whose addition was acknowledged before a read began
-//! must be in what the read shows, and in the set at the end. An element that was never sent, or whose addition certainly failed,
-//! must not be there.
+//! Judges sets to which each element is added once, by one client. An element whose addition was acknowledged
+//! before a read began must be in what the read shows, and in the set at the end. An element that was never
+//! sent, or whose addition certainly failed, must not be there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -54,8 +54,8 @@ impl Ledger {
         Self::default()
     }
 
-    /// Records an addition and how it ended. Each element is added only once. If an addition was repeated after an error,
-    /// record it once, with the begin of the first attempt and the outcome of the last one.
+    /// Records an addition and how it ended. Each element is added only once. If an addition was repeated
+    /// after an error, record it once, with the begin of the first attempt and the outcome of the last one.
     pub fn added(&self, set: &Arc<str>, element: u64, invoked: Tick, returned: Tick, outcome: &Outcome) {
         let acknowledged = matches!(outcome, Outcome::Answered(_)).then_some(returned);
         let is_failed = *outcome == Outcome::Failed;
@@ -75,7 +75,8 @@ impl Ledger {
         self.sets.lock().expect("no thread panics while recording").keys().cloned().collect()
     }
 
-    /// Compares all that was recorded with what the sets hold at the end. A set that is not in `last` is empty.
+    /// Compares all that was recorded with what the sets hold at the end. A set that is not in `last` is
+    /// empty.
     pub fn judge(&self, last: &BTreeMap<Arc<str>, BTreeSet<u64>>) -> Findings {
         let sets = self.sets.lock().expect("no thread panics while recording");
         let mut findings = Findings::default();

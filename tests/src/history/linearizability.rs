@@ -1,17 +1,21 @@
-//! Searches for an order that explains the history of one register. An order does so if each operation can be given a moment
-//! between its sending and its end, such that a register that executes the operations at these moments gives exactly the recorded
-//! answers.
+//! Searches for an order that explains the history of one register. An order does so if each operation can be
+//! given a moment between its sending and its end, such that a register that executes the operations at these
+//! moments gives exactly the recorded answers.
 //!
-//! The search goes through the ends of operations in the order of time. For each end it keeps the [`Possibility`]s: what the
-//! register may hold, and which open operations it has executed, here called *taken* (Lowe's just-in-time linearisation,
-//! memoised, depth first). An operation is taken only when the end of an operation makes that necessary. This loses no
-//! explanation, because an operation could always have been taken later. These rules keep the possibilities few:
-//! * A read is taken as soon as the register holds the value that it saw, because that changes nothing for other operations.
-//! * No read needs to see a blind write (SET): while it is open, it may come directly before another blind write. It is then
-//!   *covered* and may end without having been taken. So a blind write is never taken directly after a write that was not seen.
-//! * An operation of unknown outcome never ends. It is taken only where its effect is seen, and of several equal ones the oldest
-//!   is taken first.
-//! * Of two possibilities that differ only in which unknown operations are used up, the one with more used adds nothing.
+//! The search goes through the ends of operations in the order of time. For each end it keeps the
+//! [`Possibility`]s: what the register may hold, and which open operations it has executed, here called
+//! *taken* (Lowe's just-in-time linearisation, memoised, depth first). An operation is taken only when the
+//! end of an operation makes that necessary. This loses no explanation, because an operation could always
+//! have been taken later. These rules keep the possibilities few:
+//! * A read is taken as soon as the register holds the value that it saw, because that changes nothing for
+//!   other operations.
+//! * No read needs to see a blind write (SET): while it is open, it may come directly before another blind
+//!   write. It is then *covered* and may end without having been taken. So a blind write is never taken
+//!   directly after a write that was not seen.
+//! * An operation of unknown outcome never ends. It is taken only where its effect is seen, and of several
+//!   equal ones the oldest is taken first.
+//! * Of two possibilities that differ only in which unknown operations are used up, the one with more used
+//!   adds nothing.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -47,9 +51,9 @@ pub enum Unexplained {
     TooMuchWork,
 }
 
-/// Looks for an order that explains the operations, which all have the same key. The register holds one of the `initial`
-/// states at first. The search may take `work` steps, and subtracts those that it has taken. It adds every state that an order
-/// leads to to `seen`.
+/// Looks for an order that explains the operations, which all have the same key. The register holds one of
+/// the `initial` states at first. The search may take `work` steps, and subtracts those that it has taken. It
+/// adds every state that an order leads to to `seen`.
 ///
 /// # Errors
 /// When no order explains them, or none was found within the allowed steps.
@@ -62,8 +66,8 @@ pub fn explain(
     let longest = longest_of_appended(operations);
     let early = search(operations, initial, work, longest, seen);
     match early {
-        // `longest` takes later reads into account, so the contradiction may show too early. Search without it for the
-        // shortest prefix that is contradictory by itself.
+        // `longest` takes later reads into account, so the contradiction may show too early. Search without
+        // it for the shortest prefix that is contradictory by itself.
         Err(Unexplained::Contradiction { .. }) if longest.is_some() => {
             let mut some_work = (*work).min(WORK_AGAIN);
             match search(operations, initial, &mut some_work, None, seen) {
@@ -75,8 +79,8 @@ pub fn explain(
     }
 }
 
-/// The longest value that was read from a register that is only appended to. At any time, the register held a prefix of
-/// this value, or a longer value that begins with it. `None` for other registers.
+/// The longest value that was read from a register that is only appended to. At any time, the register held a
+/// prefix of this value, or a longer value that begins with it. `None` for other registers.
 fn longest_of_appended(operations: &[Operation]) -> Option<&Value> {
     let mut longest: Option<&Value> = None;
     for operation in operations.iter().filter(|one| one.outcome != Outcome::Failed) {
@@ -143,8 +147,8 @@ struct End {
     unknown: Vec<u32>,
 }
 
-/// The ends in the order of time. An operation that begins at the same tick is already open. Operations that cannot matter are
-/// left out: failed ones, and reads of unknown outcome.
+/// The ends in the order of time. An operation that begins at the same tick is already open. Operations that
+/// cannot matter are left out: failed ones, and reads of unknown outcome.
 fn ends(operations: &[Operation]) -> Vec<End> {
     let mut events: Vec<(Tick, bool, u32)> = Vec::new();
     for (index, operation) in (0_u32..).zip(operations) {

@@ -1,10 +1,11 @@
-//! Records what clients did and saw, and judges it. This module uses no sockets and no clock. Times are ticks that the caller
-//! counts, real or virtual, so that the simulation and the suites with real processes use the same judges.
+//! Records what clients did and saw, and judges it. This module uses no sockets and no clock. Times are ticks
+//! that the caller counts, real or virtual, so that the simulation and the suites with real processes use the
+//! same judges.
 //!
-//! A client that reads and writes registers (GET, SET, INCR, APPEND, DEL, compare-and-set) records each operation with
-//! [`Recorder`]. [`check`] then looks, key by key, for an order of the operations that one register could have gone through.
-//! [`Ledger`] judges sets to which each writer adds elements of its own; it needs no search and counts what is lost. Modules
-//! in layer order, lowest first.
+//! A client that reads and writes registers (GET, SET, INCR, APPEND, DEL, compare-and-set) records each
+//! operation with [`Recorder`]. [`check`] then looks, key by key, for an order of the operations that one
+//! register could have gone through. [`Ledger`] judges sets to which each writer adds elements of its own; it
+//! needs no search and counts what is lost. Modules in layer order, lowest first.
 
 /// One operation: its client, key, command, times and outcome.
 mod operation;

@@ -1,6 +1,7 @@
-//! Checks that a shard is served by one node at a time, in the order of the epochs. Masters report which commands they have
-//! executed, and when. Only commands that were acknowledged to a client count. A reply may be late, because its node may have been
-//! paused before sending it. So the time that counts is that of the execution.
+//! Checks that a shard is served by one node at a time, in the order of the epochs. Masters report which
+//! commands they have executed, and when. Only commands that were acknowledged to a client count. A reply may
+//! be late, because its node may have been paused before sending it. So the time that counts is that of the
+//! execution.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -62,8 +63,8 @@ impl Periods {
         self.0.values().map(Vec::len).sum()
     }
 
-    /// Reports epochs with two masters, and masters that served before an older epoch was over. Two commands of the same tick may
-    /// have been executed one after the other, so they are no conflict.
+    /// Reports epochs with two masters, and masters that served before an older epoch was over. Two commands
+    /// of the same tick may have been executed one after the other, so they are no conflict.
     pub fn conflicts(&self) -> Vec<String> {
         let mut found = Vec::new();
         for (shard, periods) in &self.0 {

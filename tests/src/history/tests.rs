@@ -1,5 +1,5 @@
-//! Tests of the judges: with histories that are known to be good or bad, and with random ones that are also judged
-//! by trying every order.
+//! Tests of the judges: with histories that are known to be good or bad, and with random ones that are also
+//! judged by trying every order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -406,6 +406,7 @@ fn masters_that_serve_at_the_same_time_are_reported() {
     noticed(&[(2, 3, 5), (1, 0, 8)]);
     // The same, with another epoch between them.
     noticed(&[(1, 0, 5), (2, 3, 6), (3, 0, 9), (1, 0, 10)]);
-    // A node serves in its old epoch after it has begun a new one. Its log of the old epoch is fenced by then.
+    // A node serves in its old epoch after it has begun a new one. Its log of the old epoch is fenced by
+    // then.
     noticed(&[(1, 0, 5), (2, 0, 6), (1, 0, 7)]);
 }

@@ -1,5 +1,5 @@
-//! Judges every key of a history by itself. Registers are independent of each other, so a history is linearizable if the
-//! history of each key is.
+//! Judges every key of a history by itself. Registers are independent of each other, so a history is
+//! linearizable if the history of each key is.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -13,8 +13,8 @@ const MIRROR: &str = "http://deb.debian.org/debian";
 /// systemd, and the tools of an operator.
 const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,redis-tools";
 
-/// The directory of this file system under `cache`. The first call makes it, which takes a minute or two. The environment
-/// variable `HOLDFAST_TEST_DEBIAN_MIRROR` names another mirror to load it from.
+/// The directory of this file system under `cache`. The first call makes it, which takes a minute or two. The
+/// environment variable `HOLDFAST_TEST_DEBIAN_MIRROR` names another mirror to load it from.
 ///
 /// # Errors
 /// When it cannot be made, for example without network or without root.

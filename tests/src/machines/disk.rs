@@ -1,7 +1,7 @@
-//! A machine's data disk: ext4 in a file, behind a loop device. A copy of the file, taken while the machine is frozen, is the disk as
-//! a power cut leaves it: it has what was synced, but not what was only in the page cache. The disk is mounted only in the machine's
-//! own mount namespace. If another machine's namespace had a copy of the mount, the file system would stay in use, and a file that is
-//! mounted twice gets corrupted.
+//! A machine's data disk: ext4 in a file, behind a loop device. A copy of the file, taken while the machine
+//! is frozen, is the disk as a power cut leaves it: it has what was synced, but not what was only in the page
+//! cache. The disk is mounted only in the machine's own mount namespace. If another machine's namespace had a
+//! copy of the mount, the file system would stay in use, and a file that is mounted twice gets corrupted.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -38,8 +38,8 @@ impl Disk {
         Ok(Self { image: image.to_owned(), device })
     }
 
-    /// Shell commands that mount the disk on `directory`. With `commit=60` the journal does not commit by itself for a minute, so
-    /// only what was synced is durable.
+    /// Shell commands that mount the disk on `directory`. With `commit=60` the journal does not commit by
+    /// itself for a minute, so only what was synced is durable.
     pub fn mount_command(&self, directory: &Path) -> String {
         format!("mount -o commit=60 {} {}", self.device, directory.display())
     }

@@ -1,5 +1,6 @@
-//! The network between the machines: a bridge in a network namespace of its own, and a cable (a veth pair) from it to each
-//! machine. The test's thread joins this namespace. Nothing of the network is visible outside.
+//! The network between the machines: a bridge in a network namespace of its own, and a cable (a veth pair)
+//! from it to each machine. The test's thread joins this namespace. Nothing of the network is visible
+//! outside.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -15,8 +16,8 @@ pub struct Lan {
 }
 
 impl Lan {
-    /// Creates the network. The calling thread, and everything that it starts from now on, is in it with this address (with
-    /// the prefix length).
+    /// Creates the network. The calling thread, and everything that it starts from now on, is in it with this
+    /// address (with the prefix length).
     ///
     /// # Errors
     /// When the user may not create one.

@@ -49,8 +49,8 @@ impl NodeLocation {
     }
 }
 
-/// The program to install: `holdfast` in the directory that the environment variable `HOLDFAST_TEST_BINARIES` names. Without the
-/// variable, the one that was built with the tests.
+/// The program to install: `holdfast` in the directory that the environment variable `HOLDFAST_TEST_BINARIES`
+/// names. Without the variable, the one that was built with the tests.
 pub fn program_to_install(under_test: &str) -> PathBuf {
     let directory = std::env::var_os("HOLDFAST_TEST_BINARIES").map(PathBuf::from);
     directory.map_or_else(|| under_test.into(), |directory| directory.join("holdfast"))
@@ -78,8 +78,8 @@ pub fn reason_to_skip() -> Option<String> {
 }
 
 impl Testbed {
-    /// Boots three machines. Their files are in a directory below `target`, beside the Debian file system that they are copies
-    /// of. The calling thread joins their network.
+    /// Boots three machines. Their files are in a directory below `target`, beside the Debian file system
+    /// that they are copies of. The calling thread joins their network.
     ///
     /// # Errors
     /// When one cannot be made or does not boot.
@@ -103,8 +103,8 @@ impl Testbed {
         Ok(testbed)
     }
 
-    /// Copies the configuration files of the repository and the program to every machine, as if it had a checkout. The files have a
-    /// password, and the secret that the page's own command makes.
+    /// Copies the configuration files of the repository and the program to every machine, as if it had a
+    /// checkout. The files have a password, and the secret that the page's own command makes.
     ///
     /// # Errors
     /// When they cannot be copied.
@@ -131,8 +131,8 @@ impl Testbed {
         Ok(())
     }
 
-    /// Runs the shell blocks under a heading of configs/three-machines/README.md on one machine. The page writes them for
-    /// machine a, so names and addresses are replaced for the others.
+    /// Runs the shell blocks under a heading of configs/three-machines/README.md on one machine. The page
+    /// writes them for machine a, so names and addresses are replaced for the others.
     ///
     /// # Errors
     /// When a command fails.
@@ -250,8 +250,8 @@ impl Testbed {
         self.wait_until_whole()
     }
 
-    /// Waits until all six nodes serve, every master has its replica in sync, and one node of each machine votes. Then the
-    /// cluster can lose any one machine.
+    /// Waits until all six nodes serve, every master has its replica in sync, and one node of each machine
+    /// votes. Then the cluster can lose any one machine.
     ///
     /// # Errors
     /// What is still missing after three minutes.
@@ -347,8 +347,8 @@ fn is_whole() -> anyhow::Result<()> {
     if masters != 3 { bail!("the cluster has {masters} masters, not 3") } else { Ok(()) }
 }
 
-/// Copies the program to a directory of a machine. `version` is appended to it, so that it differs from earlier copies;
-/// these bytes are never read.
+/// Copies the program to a directory of a machine. `version` is appended to it, so that it differs from
+/// earlier copies; these bytes are never read.
 ///
 /// # Errors
 /// When they cannot be read or written.

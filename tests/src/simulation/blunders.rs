@@ -1,5 +1,6 @@
-//! Commands of an operator at the worst moment: a member of a shard has just died, and its replica is about to lead, or is the only one that has
-//! the data. Whatever the nodes answer, nothing acknowledged may be lost.
+//! Commands of an operator at the worst moment: a member of a shard has just died, and its replica is about
+//! to lead, or is the only one that has the data. Whatever the nodes answer, nothing acknowledged may be
+//! lost.
 
 use std::time::Duration;
 
@@ -26,7 +27,8 @@ pub enum Command {
         /// HARD.
         hard: bool,
     },
-    /// CLUSTER DELSLOTSRANGE for some slots of the shard; afterwards the node that took the command gets them.
+    /// CLUSTER DELSLOTSRANGE for some slots of the shard; afterwards the node that took the command gets
+    /// them.
     GiveUpSlots,
 }
 
@@ -150,8 +152,9 @@ impl Simulation {
         Some((first, last.min(first + half)))
     }
 
-    /// Slots that have no owner any more go to the shard of the node that was told to take them from theirs. So the instructions for a lost shard
-    /// say it. If a node gives up slots that it serves itself, it gets them back.
+    /// Slots that have no owner any more go to the shard of the node that was told to take them from theirs.
+    /// So the instructions for a lost shard say it. If a node gives up slots that it serves itself, it gets
+    /// them back.
     fn assign_given_up_slots(&mut self, patience: Duration) -> Result<(), String> {
         let end = self.elapsed() + patience;
         for (at, first, last) in std::mem::take(&mut self.given_up) {
@@ -165,7 +168,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Whether these slots have an owner. Otherwise tells the master of the shard in which `at` is at home to take them.
+    /// Whether these slots have an owner. Otherwise tells the master of the shard in which `at` is at home to
+    /// take them.
     fn are_assigned(&mut self, at: usize, first: u16, last: u16) -> bool {
         let (layout, shards) = (self.layout, self.shards());
         let home = shards.iter().find(|(master, _)| layout.home(*master) == layout.home(at));

@@ -70,9 +70,10 @@ impl Simulation {
         Ok(())
     }
 
-    /// Stops the load, reads all data, and compares it with what clients saw. Compares the periods of masters with each other. Then
-    /// masters and replicas must have equal digests, and a replay of the whole log must give the same ones. After all nodes have
-    /// been started again from checkpoint and log, the digests must still be the same.
+    /// Stops the load, reads all data, and compares it with what clients saw. Compares the periods of masters
+    /// with each other. Then masters and replicas must have equal digests, and a replay of the whole log must
+    /// give the same ones. After all nodes have been started again from checkpoint and log, the digests must
+    /// still be the same.
     ///
     /// # Errors
     /// The first check that fails.
@@ -121,7 +122,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Waits until every replica has the same digest as its master. Returns the digests of the shards, sorted.
+    /// Waits until every replica has the same digest as its master. Returns the digests of the shards,
+    /// sorted.
     fn check_digests(&mut self) -> Result<Vec<String>, String> {
         let mut digests = Vec::new();
         for (master, replicas) in self.shards() {

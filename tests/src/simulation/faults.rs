@@ -1,8 +1,9 @@
-//! The faults of a simulated run, and when they happen: rounds of one or two faults that overlap, chosen at random from the seed.
+//! The faults of a simulated run, and when they happen: rounds of one or two faults that overlap, chosen at
+//! random from the seed.
 //!
-//! holdfast keeps its promises as long as a round destroys at most one copy of a shard for good. So a round has at most one of the
-//! faults that make unsynced writes disappear (power cuts, syncs that fail) or take a whole copy away (what people do), and between two rounds
-//! the cluster becomes whole.
+//! holdfast keeps its promises as long as a round destroys at most one copy of a shard for good. So a round
+//! has at most one of the faults that make unsynced writes disappear (power cuts, syncs that fail) or take a
+//! whole copy away (what people do), and between two rounds the cluster becomes whole.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -187,8 +188,8 @@ fn is_loss(fault: &Fault) -> bool {
     matches!(fault, Fault::PowerCut(_) | Fault::SyncError(_)) || fault.changes_membership() || fault.is_act()
 }
 
-/// Whether two faults may overlap without taking both copies of a shard. Nothing else happens to a shard from which a person takes a copy: the
-/// other copy must be there.
+/// Whether two faults may overlap without taking both copies of a shard. Nothing else happens to a shard from
+/// which a person takes a copy: the other copy must be there.
 fn may_overlap(one: &Fault, other: &Fault, layout: Layout) -> bool {
     let shards = |fault: &Fault| fault.hits(layout).into_iter().map(|node| layout.home(node)).collect();
     let (hit, also_hit): (BTreeSet<usize>, BTreeSet<usize>) = (shards(one), shards(other));

@@ -34,7 +34,8 @@ pub enum Finding {
     PartitionedSet,
     /// A client waited for longer than allowed while slots were handed over.
     LongWait,
-    /// A node ends because something that must hold does not, as Raft notices when committed entries are gone.
+    /// A node ends because something that must hold does not, as Raft notices when committed entries are
+    /// gone.
     Panic,
     /// A process that runs on a copy of a node's directory was taken for the node, which lives.
     CopyTakesPart,

@@ -1,5 +1,5 @@
-//! Nodes that only half work: they do not receive, do not send, reach some others only, lose many packets, or their disk or their workers
-//! hang. Clients still reach them.
+//! Nodes that only half work: they do not receive, do not send, reach some others only, lose many packets, or
+//! their disk or their workers hang. Clients still reach them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,8 @@ use super::trace::note;
 const PARTS: u32 = 6;
 /// They must be answered within this time.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(6);
-/// After this time a client asks another node. If the master has `appendfsync always` and its replicas have not, a write takes up to a second.
+/// After this time a client asks another node. If the master has `appendfsync always` and its replicas have
+/// not, a write takes up to a second.
 const PATIENCE: Duration = Duration::from_millis(1500);
 
 /// Time between two attempts.
@@ -72,8 +73,9 @@ impl HalfDeath {
         }
     }
 
-    /// How soon the node's slots must be served again, by itself or by another node, if nothing else goes wrong. The node timeout is a second
-    /// here, a lagging replica is dropped after two, and a thread counts as hanging after five.
+    /// How soon the node's slots must be served again, by itself or by another node, if nothing else goes
+    /// wrong. The node timeout is a second here, a lagging replica is dropped after two, and a thread counts
+    /// as hanging after five.
     pub fn served_after(&self) -> Duration {
         Duration::from_secs(if *self == Self::WorkersHang { 9 } else { 5 })
     }

@@ -1,5 +1,6 @@
-//! How long clients wait while slots are handed over to another master. The network is fast here and nothing else goes wrong, so the waits are
-//! those for the handover. In half of the moves the new master falls silent just when the slots are closed.
+//! How long clients wait while slots are handed over to another master. The network is fast here and nothing
+//! else goes wrong, so the waits are those for the handover. In half of the moves the new master falls silent
+//! just when the slots are closed.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Clients that follow MOVED, read and write registers, counters and sets with values of their own, and record what they saw.
+//! Clients that follow MOVED, read and write registers, counters and sets with values of their own, and
+//! record what they saw.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

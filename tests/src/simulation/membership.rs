@@ -1,5 +1,5 @@
-//! Does what an operator does after a round of faults: brings back nodes that are outside the cluster, or in another
-//! shard than their own ([`super::layout::Layout::home`]).
+//! Does what an operator does after a round of faults: brings back nodes that are outside the cluster, or in
+//! another shard than their own ([`super::layout::Layout::home`]).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! A simulated cluster: six whole nodes, their network, disks and clocks, and their clients, in one process, on one thread, from
-//! one seed. Modules in layer order, lowest first.
+//! A simulated cluster: six whole nodes, their network, disks and clocks, and their clients, in one process,
+//! on one thread, from one seed. Modules in layer order, lowest first.
 
 /// The node whose code is running.
 pub mod running_node;

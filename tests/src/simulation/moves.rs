@@ -1,4 +1,5 @@
-//! Slots that move between the shards of a simulated cluster. Ranges of slots are those of CLUSTER NODES: the first and the last slot.
+//! Slots that move between the shards of a simulated cluster. Ranges of slots are those of CLUSTER NODES: the
+//! first and the last slot.
 
 use holdfast_ids::SlotId;
 use holdfast_storage::slots::MoveState;

@@ -174,7 +174,8 @@ impl Simulation {
         self.wait_until_whole(FORMING).expect("the cluster is whole after it was formed");
     }
 
-    /// Waits until every node sees all nodes, none failed, all slots served, and every replica follows, in sync.
+    /// Waits until every node sees all nodes, none failed, all slots served, and every replica follows, in
+    /// sync.
     ///
     /// # Errors
     /// What is missing when the time is over.

@@ -1,5 +1,5 @@
-//! Executes simulated runs in processes of their own. tokio, HashMaps and allocators depend on random state of the process, so
-//! only a fresh process without address randomisation does the same for the same seed.
+//! Executes simulated runs in processes of their own. tokio, HashMaps and allocators depend on random state
+//! of the process, so only a fresh process without address randomisation does the same for the same seed.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -33,8 +33,8 @@ pub struct RunResult {
     pub trace: PathBuf,
 }
 
-/// How many runs are executed at the same time: `HOLDFAST_TEST_PROCESSES`, or 2, which is one per core of the smallest machine
-/// that matters. Each run is a process of its own and independent of the others.
+/// How many runs are executed at the same time: `HOLDFAST_TEST_PROCESSES`, or 2, which is one per core of the
+/// smallest machine that matters. Each run is a process of its own and independent of the others.
 pub fn parallel_runs() -> usize {
     std::env::var("HOLDFAST_TEST_PROCESSES").ok().and_then(|text| text.parse().ok()).unwrap_or(2).max(1)
 }
@@ -81,8 +81,8 @@ pub fn run_in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + S
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Runs one seed of a scenario in a process of its own. That process is this test binary, whose test `run_one_seed`
-/// calls [`run_in_this_process`].
+/// Runs one seed of a scenario in a process of its own. That process is this test binary, whose test
+/// `run_one_seed` calls [`run_in_this_process`].
 ///
 /// # Panics
 /// When no process can be started.

@@ -226,7 +226,8 @@ impl Simulation {
         self.world.end_process(host.index);
     }
 
-    /// Cuts the power of a machine. All its nodes die without closing connections. Of what was not synced, a random part is lost.
+    /// Cuts the power of a machine. All its nodes die without closing connections. Of what was not synced, a
+    /// random part is lost.
     pub fn cut_power(&mut self, machine: usize) {
         let nodes = self.layout.on(machine);
         note(format_args!("FAULT power cut of m{machine}, nodes {nodes:?}"));

@@ -33,8 +33,9 @@ impl Sabotage {
     }
 }
 
-/// All rules whose breaking shows in runs of whole nodes. [`Switch::SequenceCheckSkipped`] shows only in the simulation
-/// of storage, and [`Switch::DeltaLeftOut`] only in `replication/tests/simulated_feed.rs`: this cluster is too small for it.
+/// All rules whose breaking shows in runs of whole nodes. [`Switch::SequenceCheckSkipped`] shows only in the
+/// simulation of storage, and [`Switch::DeltaLeftOut`] only in `replication/tests/simulated_feed.rs`: this
+/// cluster is too small for it.
 pub const ALL: [Sabotage; 41] = [
     broken(Switch::AckBeforeReplica, Scene::IsolatedMaster, 3, Finding::Acknowledged),
     broken(Switch::ShrinkBeforeCommit, Scene::IsolatedMaster, 6, Finding::Acknowledged),

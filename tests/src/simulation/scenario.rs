@@ -38,9 +38,9 @@ fn options(rng: &mut fastrand::Rng) -> Vec<String> {
 }
 
 impl Simulation {
-    /// A simulation whose options follow from the seed, and its layout, too, unless that is given. Sizes are so small that
-    /// checkpoints, new segments and full copies occur. In half of the clusters each node has options of its own, as during a rolling
-    /// change of the configuration.
+    /// A simulation whose options follow from the seed, and its layout, too, unless that is given. Sizes are
+    /// so small that checkpoints, new segments and full copies occur. In half of the clusters each node has
+    /// options of its own, as during a rolling change of the configuration.
     pub fn for_seed(seed: u64, layout: Option<Layout>) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed ^ 0x5eed);
         let layout = layout.unwrap_or_else(|| Layout::pick(&mut rng));

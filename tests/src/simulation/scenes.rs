@@ -1,4 +1,5 @@
-//! Directed runs: the events are given, and the seed chooses the moments. All scenes must pass as long as no rule is broken.
+//! Directed runs: the events are given, and the seed chooses the moments. All scenes must pass as long as no
+//! rule is broken.
 
 use std::time::Duration;
 
@@ -24,26 +25,28 @@ pub enum Scene {
     IsolatedMaster,
     /// The same, with clients that wait up to 10 s for their replies.
     PatientClients,
-    /// A replica is cut off until it has left the in-sync set. When it comes back, the master's machine loses its power.
+    /// A replica is cut off until it has left the in-sync set. When it comes back, the master's machine loses
+    /// its power.
     LoneMaster,
-    /// A replica is cut off until it has left the in-sync set, and comes back. Before it joins the set again, the master's
-    /// machine loses its power and is back at once. The master has lost the end of its log, which the replica has.
+    /// A replica is cut off until it has left the in-sync set, and comes back. Before it joins the set again,
+    /// the master's machine loses its power and is back at once. The master has lost the end of its log,
+    /// which the replica has.
     LoneMasterIsBack,
     /// A master's machine loses its power and is back at once.
     QuickPowerCut,
-    /// A replica takes over by force while its master lives. As soon as the master has learnt of the election, no message of another
-    /// node reaches it any more.
+    /// A replica takes over by force while its master lives. As soon as the master has learnt of the
+    /// election, no message of another node reaches it any more.
     TakeOver,
     /// A master dies, and its replica takes over. Then every machine loses its power. Everything was synced.
     AllWithoutPower,
     /// A master that is cut off from all other nodes takes a checkpoint. That is not complete yet when the
     /// master has to truncate its log.
     TruncationInCheckpoint,
-    /// One of three members lags. The other two die. The master starts again, and dies again as soon as the lagging member
-    /// follows it.
+    /// One of three members lags. The other two die. The master starts again, and dies again as soon as the
+    /// lagging member follows it.
     Laggard,
-    /// A replica that is about to join the in-sync set dies while the metadata leader and the master do not reach each
-    /// other.
+    /// A replica that is about to join the in-sync set dies while the metadata leader and the master do not
+    /// reach each other.
     ReplicaDiesWhileJoining,
     /// A member of the in-sync set has to start over without data, and is left alone as soon as it has begun
     /// to.
@@ -56,33 +59,41 @@ pub enum Scene {
     PowerCutInScripts,
     /// Slots move from shard to shard, again and again.
     MovingSlots,
-    /// Slots move between two masters while nothing else goes wrong, except that the new one is sometimes silent when the slots are closed.
-    /// No client waits for long.
+    /// Slots move between two masters while nothing else goes wrong, except that the new one is sometimes
+    /// silent when the slots are closed. No client waits for long.
     ShortHandovers,
-    /// A master and its replica hear each other in one direction only, and then the master dies. At first the replica has everything that the
-    /// master has not acknowledged yet. The next time it lacks that. Clients use a partitioned sorted set.
+    /// A master and its replica hear each other in one direction only, and then the master dies. At first the
+    /// replica has everything that the master has not acknowledged yet. The next time it lacks that. Clients
+    /// use a partitioned sorted set.
     PartsThroughFailovers,
-    /// Each master is cut off from all other nodes for a moment, which is too short for a failover. The connections that lost something then
-    /// carry nothing any more, and no node is told. Clients use a partitioned sorted set.
+    /// Each master is cut off from all other nodes for a moment, which is too short for a failover. The
+    /// connections that lost something then carry nothing any more, and no node is told. Clients use a
+    /// partitioned sorted set.
     InterruptedParts,
-    /// Partitioned sorted sets are deleted and made again, while clients still use the other names of the old ones.
+    /// Partitioned sorted sets are deleted and made again, while clients still use the other names of the old
+    /// ones.
     DeletedSets,
-    /// The slot of a queue moves to another shard and back, again and again. Once its old master dies, perhaps before it has deleted the keys.
+    /// The slot of a queue moves to another shard and back, again and again. Once its old master dies,
+    /// perhaps before it has deleted the keys.
     SlotThereAndBack,
-    /// The request to change the owner of moving slots reaches the metadata leader late. Meanwhile their old shard has got another master.
+    /// The request to change the owner of moving slots reaches the metadata leader late. Meanwhile their old
+    /// shard has got another master.
     DelayedMove,
     /// Slots have moved, and their old master does not hear of it for four seconds.
     UnheardMove,
-    /// All machines lose their power as soon as slots have moved. Only what a node has waited for is on the disks.
+    /// All machines lose their power as soon as slots have moved. Only what a node has waited for is on the
+    /// disks.
     PowerCutAfterMove,
-    /// A master takes a checkpoint while clients write, and while slots come in from another shard. Then it dies.
-    CheckpointDuringMove,
-    /// A master is without its replica for so long that another one would take its place, if there were one to spare. Then another master
+    /// A master takes a checkpoint while clients write, and while slots come in from another shard. Then it
     /// dies.
+    CheckpointDuringMove,
+    /// A master is without its replica for so long that another one would take its place, if there were one
+    /// to spare. Then another master dies.
     NoReplicaToSpare,
     /// A copy of a master's directory is started beside it.
     CopyBesideMaster,
-    /// A shard is stopped, and an older copy takes the place of its master's directory. The replica has everything.
+    /// A shard is stopped, and an older copy takes the place of its master's directory. The replica has
+    /// everything.
     OlderDirectory,
     /// A master's machine loses its power, and its replica is reset at once.
     LastCopy,

@@ -1,5 +1,5 @@
-//! Compares what the nodes hold in memory and in their logs. This is done between two steps of the simulation, when no node is
-//! in the middle of an operation.
+//! Compares what the nodes hold in memory and in their logs. This is done between two steps of the
+//! simulation, when no node is in the middle of an operation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,11 +18,12 @@ use super::trace::note;
 /// Bytes of the log that a replay reads at once.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// How soon after the end of a partitioned sorted set no node may have any of its parts. The masters look for such sets once a second.
+/// How soon after the end of a partitioned sorted set no node may have any of its parts. The masters look for
+/// such sets once a second.
 const PARTS_DELETED_AFTER: Duration = Duration::from_secs(5);
 
-/// Whether a node's memory must match its log: its data are complete, nothing is replacing them right now, and the log has
-/// not failed.
+/// Whether a node's memory must match its log: its data are complete, nothing is replacing them right now,
+/// and the log has not failed.
 fn is_comparable(store: &Store) -> bool {
     store.is_at_rest()
         && store.is_complete()
@@ -56,8 +57,8 @@ impl Simulation {
             .collect()
     }
 
-    /// Checks that members of a shard whose logs end at the same point hold the same data, whatever is going on. Only the slots
-    /// that clients use are compared here; all slots are compared at the end of the run.
+    /// Checks that members of a shard whose logs end at the same point hold the same data, whatever is going
+    /// on. Only the slots that clients use are compared here; all slots are compared at the end of the run.
     ///
     /// # Errors
     /// Which nodes differ, and in which slot.
@@ -89,8 +90,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Checks that a node holds what its log gives when all of it is applied, whatever checkpoints, copies and truncations the
-    /// node went through. Only nodes whose log still has its first byte can be checked.
+    /// Checks that a node holds what its log gives when all of it is applied, whatever checkpoints, copies
+    /// and truncations the node went through. Only nodes whose log still has its first byte can be checked.
     ///
     /// # Errors
     /// Which node holds something else.
@@ -114,8 +115,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Waits until no node has parts of partitioned sorted sets any more. Every such set must have been deleted. Returns what is left after too
-    /// long a time, one text for each node.
+    /// Waits until no node has parts of partitioned sorted sets any more. Every such set must have been
+    /// deleted. Returns what is left after too long a time, one text for each node.
     pub fn wait_until_parts_are_deleted(&mut self) -> Vec<String> {
         let end = self.elapsed() + PARTS_DELETED_AFTER;
         loop {

@@ -1,5 +1,5 @@
-//! A readable record of what happened in a run, in order: the nodes' logs, faults, disks, clients. It is byte for byte the
-//! same for the same seed.
+//! A readable record of what happened in a run, in order: the nodes' logs, faults, disks, clients. It is byte
+//! for byte the same for the same seed.
 
 use std::cell::{Cell, RefCell};
 use std::fmt::{self, Write};

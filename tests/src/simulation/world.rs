@@ -1,5 +1,5 @@
-//! Clock, random numbers and tasks of the simulated nodes. The clocks of each node run at a rate of their own, within the
-//! bound that leases assume, and its wall clock is off by seconds.
+//! Clock, random numbers and tasks of the simulated nodes. The clocks of each node run at a rate of their
+//! own, within the bound that leases assume, and its wall clock is off by seconds.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,8 +17,8 @@ use crate::history::Served;
 
 /// 2026-01-01, µs since 1970.
 const EPOCH_US: u64 = 1_767_225_600_000_000;
-/// The largest error of a clock's rate, in parts per million. Two clocks then differ by a little less than the eighth that leases
-/// assume.
+/// The largest error of a clock's rate, in parts per million. Two clocks then differ by a little less than
+/// the eighth that leases assume.
 const DRIFT_PPM_MAX: i64 = 55_000;
 
 /// A node's clocks.

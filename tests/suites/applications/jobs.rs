@@ -11,8 +11,8 @@ fn bullmq_does_every_job_although_a_master_is_killed() {
     bullmq.judge_jobs(0);
 }
 
-/// Celery knows no cluster. Its worker takes a task out of the queue (BRPOP) before it notes that it has the task. When the node dies
-/// between the two, the task is lost, as with Redis.
+/// Celery knows no cluster. Its worker takes a task out of the queue (BRPOP) before it notes that it has the
+/// task. When the node dies between the two, the task is lost, as with Redis.
 #[test]
 #[ignore = "takes long: .ci/long runs it"]
 fn celery_does_every_task_although_its_node_is_killed() {
@@ -41,8 +41,9 @@ fn rq_does_every_job_although_its_node_is_killed() {
     rq.judge_jobs(0);
 }
 
-/// Sidekiq knows no cluster. It takes a job out of the queue (BRPOP) before it does the job. So it never does a job again, but loses those
-/// that are on their way when the node dies: one for each thread of the worker, and one that was scheduled for this moment.
+/// Sidekiq knows no cluster. It takes a job out of the queue (BRPOP) before it does the job. So it never does
+/// a job again, but loses those that are on their way when the node dies: one for each thread of the worker,
+/// and one that was scheduled for this moment.
 #[test]
 #[ignore = "takes long: .ci/long runs it"]
 fn sidekiq_does_no_job_twice_although_its_node_is_killed() {
@@ -56,7 +57,8 @@ fn sidekiq_does_no_job_twice_although_its_node_is_killed() {
     sidekiq.judge_jobs(5 + 1);
 }
 
-/// The layers of Channels know no cluster. A message that is on its way to its receiver (BZPOPMIN) when the node dies is lost.
+/// The layers of Channels know no cluster. A message that is on its way to its receiver (BZPOPMIN) when the
+/// node dies is lost.
 #[test]
 #[ignore = "takes long: .ci/long runs it"]
 fn channels_delivers_every_message_although_its_node_is_killed() {

@@ -19,8 +19,8 @@ struct Complaints<'a> {
     done_too_often: Vec<(&'a str, Vec<&'a str>)>,
 }
 
-/// Asserts that every queued job was done, and none more often than its library's rules allow. So many jobs may be missing that the
-/// library itself loses when a server dies.
+/// Asserts that every queued job was done, and none more often than its library's rules allow. So many jobs
+/// may be missing that the library itself loses when a server dies.
 pub fn judge(ledger: &str, lost_max: usize) {
     let queued = ledger.lines().filter(|line| line.starts_with("queued ")).count();
     let Complaints { lost, done_too_often } = complaints(ledger);

@@ -72,7 +72,8 @@ impl Application {
         (cluster, up)
     }
 
-    /// Runs a program until it ends. When it prints `kill KEY`, `kill` has to kill the server that has this key.
+    /// Runs a program until it ends. When it prints `kill KEY`, `kill` has to kill the server that has this
+    /// key.
     pub fn run(&self, script: &str, mut kill: impl FnMut(&str)) {
         let started = self.command(&[script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut program = started.expect("timeout (coreutils) can be run");
@@ -100,7 +101,8 @@ impl Application {
         });
     }
 
-    /// Starts a worker again whenever it ends, as service managers do. Workers of all libraries sometimes end when they lose their server.
+    /// Starts a worker again whenever it ends, as service managers do. Workers of all libraries sometimes end
+    /// when they lose their server.
     fn keep_working(&self, worker: &[&str], has_ended: &Receiver<()>) {
         let mut command = self.command(worker);
         command.stdin(Stdio::null()).stdout(self.log());

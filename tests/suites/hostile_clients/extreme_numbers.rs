@@ -1,4 +1,5 @@
-//! Numbers at the ends of their ranges are answered as redis-server answers them. Hits, misses and refusals are counted as there.
+//! Numbers at the ends of their ranges are answered as redis-server answers them. Hits, misses and refusals
+//! are counted as there.
 
 use holdfast_tests::client::{Client, Reply};
 

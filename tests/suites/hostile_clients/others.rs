@@ -1,4 +1,5 @@
-//! What one client's work does to the others: it delays none of them, and if it ends the node, no acknowledged write is lost.
+//! What one client's work does to the others: it delays none of them, and if it ends the node, no
+//! acknowledged write is lost.
 
 use std::time::Duration;
 

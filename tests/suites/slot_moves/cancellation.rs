@@ -11,7 +11,8 @@ use crate::moves::{
     wait_for_end, wait_for_step, wait_until_known_as_over,
 };
 
-/// The keys that move. With so many bytes, copying takes long enough to be cancelled, and the target's memory shows what it keeps.
+/// The keys that move. With so many bytes, copying takes long enough to be cancelled, and the target's memory
+/// shows what it keeps.
 const KEYS: usize = 100;
 const VALUE_BYTES: usize = 50_000;
 
@@ -31,7 +32,8 @@ enum Outcome {
 }
 
 impl CancelledAt {
-    /// Orders a move and cancels it as soon as it has reached the step. Returns what the reply says; `None` if the step was not seen.
+    /// Orders a move and cancels it as soon as it has reached the step. Returns what the reply says; `None`
+    /// if the step was not seen.
     fn cancel(
         self,
         cluster: &ClusterUnderTest,

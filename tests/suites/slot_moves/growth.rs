@@ -1,8 +1,9 @@
-//! A cluster of three shards grows to four and shrinks again, while clients read and write. A fourth shard joins and gets a quarter of the
-//! slots. Then slots move again and again, and a node is killed at a step of each move. At last the shard is drained and leaves.
+//! A cluster of three shards grows to four and shrinks again, while clients read and write. A fourth shard
+//! joins and gets a quarter of the slots. Then slots move again and again, and a node is killed at a step of
+//! each move. At last the shard is drained and leaves.
 //!
-//! Each of five nodes is killed at each of five steps in a long run. The run that guards main has five of these 25 rounds: each step and each
-//! node once.
+//! Each of five nodes is killed at each of five steps in a long run. The run that guards main has five of
+//! these 25 rounds: each step and each node once.
 
 use std::net::SocketAddr;
 
@@ -19,7 +20,8 @@ use crate::{OPTIONS, SUITE};
 
 /// Nodes of the first three shards.
 const OLD_NODES: usize = 6;
-/// Slots that move in each round. The first master gives its last slots to the new shard, and these are among them.
+/// Slots that move in each round. The first master gives its last slots to the new shard, and these are among
+/// them.
 const MOVING: (u16, u16) = (4200, 5199);
 const USUAL_SEED: u64 = 1;
 
@@ -57,7 +59,8 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
 }
 
-/// All pairs of a step and a victim. Every five of them, from the first on, have each step and each victim once.
+/// All pairs of a step and a victim. Every five of them, from the first on, have each step and each victim
+/// once.
 fn steps_and_victims(seed: u64) -> Vec<(&'static str, Victim)> {
     let mut victims = VICTIMS;
     fastrand::Rng::with_seed(seed).shuffle(&mut victims);
@@ -86,7 +89,8 @@ fn wait_for_masters(cluster: &ClusterUnderTest, count: usize) {
     });
 }
 
-/// Kills a node when a move of the slots has reached a step. Returns when the node is back, the cluster is whole and the move is over.
+/// Kills a node when a move of the slots has reached a step. Returns when the node is back, the cluster is
+/// whole and the move is over.
 fn kill_during_move(cluster: &mut ClusterUnderTest, step: &str, victim: Victim) {
     let shards = cluster.shards(0).len();
     // Otherwise a killed master whose replica has just come back is not replaced.
@@ -120,7 +124,8 @@ fn tags() -> Vec<String> {
     names(true).zip(names(false)).take(2).flat_map(|(moving, staying)| [moving, staying]).collect()
 }
 
-/// Waits until clients have used the cluster as it is now, and prints how long they had to wait since this was last called.
+/// Waits until clients have used the cluster as it is now, and prints how long they had to wait since this
+/// was last called.
 fn print_longest_wait(clients: &RecordedClients, what: &str) {
     clients.wait_for_more(1000);
     println!("{what}: the longest time without an answer was {:?}", clients.observed.take_longest_wait());
@@ -186,8 +191,8 @@ fn a_shard_joins_nodes_are_killed_at_any_step_of_a_move_and_the_shard_leaves() {
         print_longest_wait(&clients, &format!("{victim:?} was killed at {step}"));
     }
     remove_shard(&mut cluster, &clients, new);
-    // A node that was killed cannot answer. Until another one leads, a client that asks for its slots may get this error, and has to ask
-    // again. So do clients that still know a node that has left the cluster.
+    // A node that was killed cannot answer. Until another one leads, a client that asks for its slots may get
+    // this error, and has to ask again. So do clients that still know a node that has left the cluster.
     let errors = clients.observed.errors();
     println!("errors: {errors:#?}");
     assert!(errors.keys().all(|text| text.starts_with("CLUSTERDOWN ")), "{errors:#?}\n{}", cluster.logs());

@@ -93,8 +93,8 @@ pub fn two_masters(cluster: &ClusterUnderTest, slot: u16) -> (usize, usize) {
     (from, other.expect("there are several masters"))
 }
 
-/// Finds 1,000 slots that one master has, wherever other tests have left them. Returns the first and the last slot, and the
-/// master, which also has the slot after them.
+/// Finds 1,000 slots that one master has, wherever other tests have left them. Returns the first and the last
+/// slot, and the master, which also has the slot after them.
 pub fn find_thousand_slots(cluster: &ClusterUnderTest) -> (u16, u16, usize) {
     let nodes = cluster_view::nodes(cluster.nodes[0].address()).expect("it answers");
     let range = |text: &String| {

@@ -1,4 +1,5 @@
-//! Slots are spread evenly again: by `holdfast cluster rebalance`, and by themselves with `cluster-rebalance-slots`.
+//! Slots are spread evenly again: by `holdfast cluster rebalance`, and by themselves with
+//! `cluster-rebalance-slots`.
 
 use std::process::Command;
 

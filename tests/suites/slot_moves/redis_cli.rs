@@ -14,7 +14,8 @@ use crate::{CLUSTER, OPTIONS, SUITE, contents};
 
 #[test]
 fn redis_cli_reshards_rebalances_and_checks_as_its_documentation_shows() {
-    // The other tests leave thousands of slots at other masters. redis-cli would take minutes to rebalance them.
+    // The other tests leave thousands of slots at other masters. redis-cli would take minutes to rebalance
+    // them.
     let cluster = ClusterUnderTest::formed(SUITE, "resharded", OPTIONS);
     cluster.wait_until_whole();
     let mut connection = connect(&cluster.addresses());

@@ -49,8 +49,8 @@ fn links(line: &str) -> impl Iterator<Item = &str> {
     targets.filter(|target| !target.contains("://") && !target.starts_with("mailto:"))
 }
 
-/// The anchors of a document's headings, by GitHub's rule: lower case, spaces become hyphens, other punctuation goes; a repeated one gets
-/// a number. Headings with links in them are not known.
+/// The anchors of a document's headings, by GitHub's rule: lower case, spaces become hyphens, other
+/// punctuation goes; a repeated one gets a number. Headings with links in them are not known.
 fn anchors(text: &str) -> BTreeSet<String> {
     let mut anchors = BTreeSet::new();
     for (_, line) in prose(text) {
@@ -71,8 +71,8 @@ fn anchors(text: &str) -> BTreeSet<String> {
 /// How names of the repository's files end.
 const ENDINGS: [&str; 5] = [".rs", ".md", ".py", ".toml", ".txt"];
 
-/// Files that documents and comments name, and documents that messages name, but that do not exist. The first folders of a name may be
-/// left out.
+/// Files that documents and comments name, and documents that messages name, but that do not exist. The first
+/// folders of a name may be left out.
 pub fn dead_paths(files: &Files, sources: &[Source]) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut check = |path: &str, line: usize, text: &str, endings: &[&str]| {

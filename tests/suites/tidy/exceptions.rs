@@ -1,12 +1,13 @@
-//! Places where a rule does not hold yet, each with the reason why it may stay. The tables only shrink: a test fails when one of their rows
-//! is no longer needed. After files were renamed, print the tables as they have to be, and take them over:
+//! Places where a rule does not hold yet, each with the reason why it may stay. The tables only shrink: a
+//! test fails when one of their rows is no longer needed. After files were renamed, print the tables as they
+//! have to be, and take them over:
 //!
 //! ```text
 //! TIDY_PRINT=1 cargo test -p holdfast-tidy -- --nocapture
 //! ```
 //!
-//! Rows that are still needed keep their reasons. New ones have `?`, which fails until a reason stands there; the reasons of rows that are
-//! gone are printed below the table.
+//! Rows that are still needed keep their reasons. New ones have `?`, which fails until a reason stands there;
+//! the reasons of rows that are gone are printed below the table.
 
 use crate::findings::Exceptions;
 

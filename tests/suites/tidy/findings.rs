@@ -1,5 +1,5 @@
-//! What the checks find, and how it is compared with the tables of exceptions. The tables only shrink: an exception that nothing
-//! needs any more fails the test.
+//! What the checks find, and how it is compared with the tables of exceptions. The tables only shrink: an
+//! exception that nothing needs any more fails the test.
 
 use std::collections::BTreeMap;
 
@@ -30,8 +30,9 @@ pub type Exceptions = [(&'static str, &'static str, &'static str)];
 /// Stands for the reason of an exception that is printed for the first time.
 const NO_REASON: &str = "?";
 
-/// Fails if there are findings that `exceptions` does not list, or exceptions without a finding. `table` is the table's name in
-/// `exceptions.rs`. With `TIDY_PRINT` in the environment it prints the table as it has to be today, and does not fail.
+/// Fails if there are findings that `exceptions` does not list, or exceptions without a finding. `table` is
+/// the table's name in `exceptions.rs`. With `TIDY_PRINT` in the environment it prints the table as it has to
+/// be today, and does not fail.
 ///
 /// # Panics
 /// As above.
@@ -79,8 +80,8 @@ fn faults(findings: &[Finding], table: &str, exceptions: &Exceptions) -> Vec<Str
     new.chain(old).collect()
 }
 
-/// The table as Rust source. Reasons stay with their exceptions; those of exceptions that are gone follow as comments, because a renamed
-/// file may need them.
+/// The table as Rust source. Reasons stay with their exceptions; those of exceptions that are gone follow as
+/// comments, because a renamed file may need them.
 fn printed(findings: &[Finding], table: &str, exceptions: &Exceptions) -> String {
     let reasons: BTreeMap<_, _> =
         exceptions.iter().map(|(file, what, reason)| ((*file, *what), *reason)).collect();

@@ -1,9 +1,9 @@
-//! Formats and their document: each file whose head says `FORMAT:` has a row in docs/formats.md, with a test and a hash. So a format does
-//! not change without its document.
+//! Formats and their document: each file whose head says `FORMAT:` has a row in docs/formats.md, with a test
+//! and a hash. So a format does not change without its document.
 //!
-//! The hash covers the drawing in the file's head, and the types and constants in the code. Functions do not count: nearly every commit to
-//! these files has changed one, and few have changed the bytes. When a function writes other bytes, the row's test fails. White space and
-//! other comments never count.
+//! The hash covers the drawing in the file's head, and the types and constants in the code. Functions do not
+//! count: nearly every commit to these files has changed one, and few have changed the bytes. When a function
+//! writes other bytes, the row's test fails. White space and other comments never count.
 
 use std::collections::BTreeSet;
 
@@ -88,7 +88,8 @@ fn in_quotes(cell: &str) -> impl Iterator<Item = &str> {
     cell.split('`').skip(1).step_by(2)
 }
 
-/// The formats that a cell names: by their files, or by a folder. A file without a folder is in that of the file before it.
+/// The formats that a cell names: by their files, or by a folder. A file without a folder is in that of the
+/// file before it.
 fn files_of<'s>(cell: &str, formats: &[&'s Source]) -> Vec<&'s Source> {
     let mut folder = "";
     let mut found = Vec::new();

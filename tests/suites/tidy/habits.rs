@@ -6,6 +6,8 @@ use crate::tokens::Kind;
 
 /// Lines that a file may have.
 const LINES_MAX: usize = 700;
+/// The width of code (`rustfmt.toml`). rustfmt does not wrap comments.
+const COLUMNS_MAX: usize = 110;
 
 /// Files that do not begin by saying what they are for.
 pub fn files_without_a_head(sources: &[Source]) -> Vec<Finding> {
@@ -55,7 +57,26 @@ pub fn unsafe_without_a_proof(sources: &[Source]) -> Vec<Finding> {
     findings
 }
 
-/// Files that have more lines than [`LINES_MAX`] and than `limits` allows them, and limits that are no longer needed.
+/// Lines of comments that are wider than the code. Tables, drawings and commands cannot be wrapped.
+pub fn wide_comments(sources: &[Source]) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for source in sources {
+        let mut is_verbatim = false;
+        for (at, line) in source.text.lines().enumerate() {
+            let Some(comment) = line.trim_start().strip_prefix("//") else { continue };
+            let comment = comment.trim_start_matches(['/', '!']).trim_start();
+            is_verbatim ^= comment.starts_with("```");
+            if line.chars().count() > COLUMNS_MAX && !is_verbatim && !comment.starts_with('|') {
+                let text = format!("this comment is wider than {COLUMNS_MAX} columns: wrap it");
+                findings.push(Finding::new(&source.path, at + 1, text));
+            }
+        }
+    }
+    findings
+}
+
+/// Files that have more lines than [`LINES_MAX`] and than `limits` allows them, and limits that are no longer
+/// needed.
 pub fn long_files(files: &Files, limits: &[(&str, usize)]) -> Vec<Finding> {
     let limit = |path: &str| limits.iter().find(|(file, _)| *file == path).map(|(_, limit)| *limit);
     let mut findings = Vec::new();
@@ -104,6 +125,9 @@ fn heads_reasons_and_proofs_are_missed() {
     assert_eq!(lines(files_without_a_head, "/// A.\nfn f() {}"), [1]);
     let lints = "#[allow(dead_code, reason = \"a\")]\n#[expect(dead_code)] // reason\nfn f() { a.expect(\"b\") }\n#![allow(a)]";
     assert_eq!(lines(lints_without_a_reason, lints), [2, 4]);
+    let wide = "// a".to_owned() + &" a".repeat(54);
+    let comments = format!("{wide}\n//! | {wide}\n//! ```\n{wide}\n//! ```\n{wide}\n// a");
+    assert_eq!(lines(wide_comments, comments.leak()), [1, 6]);
     let proven =
         "// SAFETY: a\n// b\n// c\n// d\nlet a =\n    unsafe { b };\nunsafe { c };\n\nunsafe { d };\n";
     assert_eq!(lines(unsafe_without_a_proof, proven), [9]);

@@ -1,5 +1,5 @@
-//! The modules of the crates, read from the sources: which file holds each, in which order they are listed, and which paths their code
-//! names.
+//! The modules of the crates, read from the sources: which file holds each, in which order they are listed,
+//! and which paths their code names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -161,8 +161,8 @@ impl Modules {
         own
     }
 
-    /// The module that has what a path means, and the modules on the way there, through re-exports, too. `None` for a path to another
-    /// crate, and for one that begins with an item of the module itself.
+    /// The module that has what a path means, and the modules on the way there, through re-exports, too.
+    /// `None` for a path to another crate, and for one that begins with an item of the module itself.
     pub fn find(&self, from: usize, parts: &[&str]) -> Option<Found> {
         // Imports of imports end after a few steps; a name like `anyhow::anyhow` would not.
         self.find_within(from, parts, 8)

@@ -1,5 +1,5 @@
-//! Only the platform modules reach the operating system for clocks, files, threads, sockets, random numbers and processes, so that a
-//! simulation can replace them.
+//! Only the platform modules reach the operating system for clocks, files, threads, sockets, random numbers
+//! and processes, so that a simulation can replace them.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,8 @@ use crate::modules::Modules;
 #[cfg(test)]
 use crate::source::Source;
 
-/// Paths of other crates, and what to use instead; `None` for those that are allowed. The longest one that fits counts.
+/// Paths of other crates, and what to use instead; `None` for those that are allowed. The longest one that
+/// fits counts.
 const PATHS: &[(&str, Option<&str>)] = &[
     ("std::fs", FILES),
     ("std::hash::RandomState", RANDOM),
@@ -61,8 +62,8 @@ const RANDOM: Option<&str> = Some("take random numbers as an argument, or use th
 const PROCESS: Option<&str> = Some("have the platform module do it");
 const SYSTEM: Option<&str> = Some("system calls belong to the platform module");
 
-/// Code that bypasses the platform module of its crate, once for each file and path. Crates without such a module do not count: the
-/// `no_std` ones cannot reach the system, and tools and tests need no simulation.
+/// Code that bypasses the platform module of its crate, once for each file and path. Crates without such a
+/// module do not count: the `no_std` ones cannot reach the system, and tools and tests need no simulation.
 pub fn bypasses(modules: &Modules) -> Vec<Finding> {
     let is_platform = |module: &usize| modules.all[*module].name == "crate::platform";
     let mut findings = BTreeMap::new();

@@ -14,7 +14,8 @@ pub fn root() -> PathBuf {
         .map_or(PathBuf::from("."), |tidy| Path::new(&tidy).join("../../.."))
 }
 
-/// Reads all text files of the repository. They stay in memory until the process ends, so that tokens can refer to them.
+/// Reads all text files of the repository. They stay in memory until the process ends, so that tokens can
+/// refer to them.
 pub fn read() -> Files {
     let mut files = Files::new();
     read_folder(&root(), "", &mut files);
@@ -45,6 +46,8 @@ fn read_folder(folder: &Path, name: &str, files: &mut Files) {
 pub struct Source {
     /// Its path from the repository's root.
     pub path: String,
+    /// Its text.
+    pub text: &'static str,
     /// All its tokens.
     pub tokens: Vec<Token>,
 }
@@ -52,7 +55,7 @@ pub struct Source {
 impl Source {
     /// Reads a file with this path and text.
     pub fn new(path: &str, text: &'static str) -> Self {
-        Self { path: path.to_owned(), tokens: tokens(text) }
+        Self { path: path.to_owned(), text, tokens: tokens(text) }
     }
 
     /// All Rust files among these.
@@ -139,8 +142,8 @@ pub fn group(code: &[Token]) -> usize {
     code.len()
 }
 
-/// The items of a file that say what its data are made of: constants, types, macros' calls, with their attributes; no functions and no
-/// imports.
+/// The items of a file that say what its data are made of: constants, types, macros' calls, with their
+/// attributes; no functions and no imports.
 pub fn declarations(code: &[Token]) -> Vec<Token> {
     let (mut kept, mut at) = (Vec::new(), 0);
     while at < code.len() {

@@ -1,5 +1,6 @@
-//! Divides Rust source into tokens: names, lifetimes, texts, numbers, signs and comments. It knows what the checks need: a word in a
-//! comment or in a string is no code. It does not know precedence, joined operators (except `::`) or the value of a literal.
+//! Divides Rust source into tokens: names, lifetimes, texts, numbers, signs and comments. It knows what the
+//! checks need: a word in a comment or in a string is no code. It does not know precedence, joined operators
+//! (except `::`) or the value of a literal.
 
 /// What a token is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -126,7 +127,8 @@ fn quoted(source: &str, quote: usize) -> usize {
     source.len()
 }
 
-/// Length of the raw string at the start of `source` whose prefix has `prefix` letters. `None` if it is no string.
+/// Length of the raw string at the start of `source` whose prefix has `prefix` letters. `None` if it is no
+/// string.
 fn raw_string(source: &str, prefix: usize) -> Option<usize> {
     let hashes = length_while(&source[prefix..], |letter| letter == '#');
     let begin = prefix + hashes + 1;

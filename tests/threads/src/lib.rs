@@ -1,6 +1,7 @@
-//! Tests of the log's positions, and of the `ThreadWaker` that wakes the log's thread. Storage's own source is compiled here with
-//! loom's locks and atomics. loom tries every order of the threads' steps, and every value that a processor may show to a thread. If a
-//! scene's statement does not hold, the scene panics or hangs in some order.
+//! Tests of the log's positions, and of the `ThreadWaker` that wakes the log's thread. Storage's own source
+//! is compiled here with loom's locks and atomics. loom tries every order of the threads' steps, and every
+//! value that a processor may show to a thread. If a scene's statement does not hold, the scene panics or
+//! hangs in some order.
 
 /// Replaces storage's platform module.
 pub mod platform;

@@ -1,5 +1,6 @@
-//! `holdfast cluster accept-loss`: when every member of a shard that had all writes is lost for good, lets one lead that lacks the newest
-//! ones. The cluster decides whether that is so; this file finds out how much may be lost, and asks.
+//! `holdfast cluster accept-loss`: when every member of a shard that had all writes is lost for good, lets
+//! one lead that lacks the newest ones. The cluster decides whether that is so; this file finds out how much
+//! may be lost, and asks.
 
 use std::io::{BufRead, Write};
 use std::time::Duration;

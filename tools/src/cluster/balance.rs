@@ -1,5 +1,5 @@
-//! `holdfast cluster rebalance`, `add` and `drain`: move slots from masters with too many to masters with too few, while all
-//! of them serve.
+//! `holdfast cluster rebalance`, `add` and `drain`: move slots from masters with too many to masters with too
+//! few, while all of them serve.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -120,14 +120,15 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         Ok(nodes.iter().any(|node| node.id == id))
     };
     if !is_member(&mut known)? {
-        // Every master must have the same functions. Otherwise clients of a slot that moves could not call theirs any more.
+        // Every master must have the same functions. Otherwise clients of a slot that moves could not call
+        // theirs any more.
         let functions: Vec<u8> = known.call(&["FUNCTION", "DUMP"])?;
         new.call_with::<()>(&["FUNCTION", "RESTORE"], &[&functions])?;
         known.set_answer_timeout(JOIN_TIMEOUT)?;
         known.call::<()>(&["CLUSTER", "MEET", host, &port.to_string()])?;
         let began = Instant::now();
-        // The new node must know that it is a member, too: slots can only move to a node that reports itself as
-        // a master of this cluster.
+        // The new node must know that it is a member, too: slots can only move to a node that reports itself
+        // as a master of this cluster.
         while !is_member(&mut known)? || !serves(&mut new)? {
             ensure!(began.elapsed() < JOIN_TIMEOUT, "{node} has not joined the cluster; its log says why");
             sleep(POLL_INTERVAL);
@@ -290,7 +291,8 @@ fn letter(master: usize) -> char {
     letters.clone().cycle().nth(master % letters.count()).unwrap_or('?')
 }
 
-/// Prints the slots as rows of letters, before and after the moves. Each letter is the master that has most of these slots.
+/// Prints the slots as rows of letters, before and after the moves. Each letter is the master that has most
+/// of these slots.
 fn print_distribution(
     masters: &[Master],
     [before, after]: &[Vec<Option<usize>>; 2],

@@ -29,10 +29,11 @@ enum ClusterVerb {
     Add(balance::AddArguments),
     /// Give all slots of a master to the others, so that it can be removed
     Drain(balance::DrainArguments),
-    /// Let a node lead its shard that lacks the newest writes, when every node that had them is lost; the other shards serve on
+    /// Let a node lead its shard that lacks the newest writes, when every node that had them is lost; the
+    /// other shards serve on
     AcceptLoss(accept_loss::AcceptLossArguments),
-    /// Make a cluster of the surviving nodes when a majority of voters is lost for good; without --keep or --lost it only
-    /// shows what a stopped node's directory knows
+    /// Make a cluster of the surviving nodes when a majority of voters is lost for good; without --keep or
+    /// --lost it only shows what a stopped node's directory knows
     Recover(recover::RecoverArguments),
 }
 

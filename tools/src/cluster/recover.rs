@@ -1,6 +1,6 @@
-//! `holdfast cluster recover`: makes a new cluster of the surviving nodes when a majority of voters is lost for good.
-//! `holdfast_cluster::recover` makes the new registry, and `holdfast_replication::metadata_group::offline` writes it. This
-//! file talks to the operator.
+//! `holdfast cluster recover`: makes a new cluster of the surviving nodes when a majority of voters is lost
+//! for good. `holdfast_cluster::recover` makes the new registry, and
+//! `holdfast_replication::metadata_group::offline` writes it. This file talks to the operator.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -26,7 +26,8 @@ const PREFIX_MIN: usize = 4;
 pub struct RecoverArguments {
     /// Directory of a stopped node that is left
     dir: PathBuf,
-    /// The nodes that are left, by id, beginning of an id, or ip:port; this node need not be named. All others are lost
+    /// The nodes that are left, by id, beginning of an id, or ip:port; this node need not be named. All
+    /// others are lost
     #[arg(long, value_delimiter = ',', value_name = "NODE", conflicts_with_all = ["lost", "into"])]
     keep: Vec<String>,
     /// The nodes that are lost for good; all others are left

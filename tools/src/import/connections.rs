@@ -40,7 +40,8 @@ impl Connection {
         Ok(Self::Cluster(Box::new(connection)))
     }
 
-    /// Runs the commands as one batch. Each command has one key. When one of them fails, the others have run nevertheless.
+    /// Runs the commands as one batch. Each command has one key. When one of them fails, the others have run
+    /// nevertheless.
     pub(super) fn run(&mut self, commands: &[Cmd]) -> RedisResult<Vec<Value>> {
         if commands.is_empty() {
             return Ok(Vec::new());
@@ -154,7 +155,8 @@ impl Source {
         answer.with_context(|| format!("{} did not answer as expected", self.address))
     }
 
-    /// The error with which the source has answered the last call of [`Self::ask`]; `None` when it has answered that, or not at all.
+    /// The error with which the source has answered the last call of [`Self::ask`]; `None` when it has
+    /// answered that, or not at all.
     pub(super) fn refusal(&self) -> Option<&ServerError> {
         self.refusal.as_ref()
     }

@@ -1,6 +1,7 @@
-//! Copies the keys of one database. A key goes over as the payload that DUMP returns and RESTORE takes, so the target gets exactly what the
-//! source has, or nothing. A key is copied piece by piece only when the source gives no payload of it, as of a partitioned sorted set in a
-//! cluster, or when the target does not take the payload, because another kind or version of server made it.
+//! Copies the keys of one database. A key goes over as the payload that DUMP returns and RESTORE takes, so
+//! the target gets exactly what the source has, or nothing. A key is copied piece by piece only when the
+//! source gives no payload of it, as of a partitioned sorted set in a cluster, or when the target does not
+//! take the payload, because another kind or version of server made it.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -35,7 +36,8 @@ pub(super) struct Refused {
     pub(super) reason: String,
 }
 
-/// The names that SCAN returned last. A server that makes its table smaller during a scan names the keys of the newest pages again.
+/// The names that SCAN returned last. A server that makes its table smaller during a scan names the keys of
+/// the newest pages again.
 #[derive(Default)]
 struct RecentNames {
     newer: HashSet<Vec<u8>>,
@@ -121,7 +123,8 @@ impl<'c> Copier<'c> {
         self.copy_batch(batch)
     }
 
-    /// How much memory each value takes; nothing when the source cannot say it, because it is older than Redis 4.
+    /// How much memory each value takes; nothing when the source cannot say it, because it is older than
+    /// Redis 4.
     fn sizes(&mut self, names: &[Vec<u8>]) -> Vec<u64> {
         let usage = |name: &Vec<u8>| cmd("MEMORY").arg("USAGE").arg(name).clone();
         if names.is_empty() {

@@ -1,6 +1,7 @@
-//! Partitioned sorted sets from backups. Each has its key in one shard, and its members in all of them. So the import from a shard's backup brings
-//! the keys that are there, and of each set that the target knows the parts that are there. When the backups of all shards were imported, the set
-//! is whole. Nothing here has to be remembered between two imports: the target knows which parts it has.
+//! Partitioned sorted sets from backups. Each has its key in one shard, and its members in all of them. So
+//! the import from a shard's backup brings the keys that are there, and of each set that the target knows the
+//! parts that are there. When the backups of all shards were imported, the set is whole. Nothing here has to
+//! be remembered between two imports: the target knows which parts it has.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,8 @@ use crate::nodes::NodeClient;
 /// Members that are copied at once.
 const AT_ONCE: usize = 500;
 
-/// The directory that a key has in a backup; `None` if the key holds something else, and when the source is no holdfast.
+/// The directory that a key has in a backup; `None` if the key holds something else, and when the source is
+/// no holdfast.
 pub(super) fn directory_of(source: &mut Source, name: &[u8]) -> Result<Option<Vec<u8>>> {
     let answer = source.ask_each(&[cmd("HF.ZPARTS").arg("FIND").arg(name).clone()])?.pop();
     let directory = answer.and_then(Result::ok).map(redis::from_redis_value::<Option<Vec<u8>>>);
@@ -104,7 +106,8 @@ impl Listed {
         Ok(listed)
     }
 
-    /// How many parts of a set are missing, and about how many members these have. Members are spread evenly over the parts.
+    /// How many parts of a set are missing, and about how many members these have. Members are spread evenly
+    /// over the parts.
     fn missing(&self, directory: Directory) -> (usize, u64) {
         let there: Vec<u64> = (0..directory.parts)
             .filter_map(|part| self.parts.get(&directory.part_key(part)).copied())
@@ -123,8 +126,8 @@ pub(super) struct Outcome {
     pub(super) without_key: u64,
 }
 
-/// Copies the parts that a backup has and the target lacks, and with `replace` those that both have. The target's keys say which sets match the
-/// pattern.
+/// Copies the parts that a backup has and the target lacks, and with `replace` those that both have. The
+/// target's keys say which sets match the pattern.
 pub(super) fn copy_parts(
     source: &mut Source,
     target: &mut Target,

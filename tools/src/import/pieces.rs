@@ -1,11 +1,13 @@
-//! Copies a key piece by piece with the commands of its type. For targets that do not take the source's payload, such as one that was made
-//! by a newer Redis. The expiry times of a hash's fields are lost.
+//! Copies a key piece by piece with the commands of its type. For targets that do not take the source's
+//! payload, such as one that was made by a newer Redis. The expiry times of a hash's fields are lost.
 //!
-//! The pieces are collected under another name in the same slot. The key takes its name when it is complete, in one step. So an import that
-//! is cancelled leaves no half key, and does not cost the target's old value. The collected pieces expire.
+//! The pieces are collected under another name in the same slot. The key takes its name when it is complete,
+//! in one step. So an import that is cancelled leaves no half key, and does not cost the target's old value.
+//! The collected pieces expire.
 //!
-//! The target may remove the collected pieces at any time, for example to free memory: some policies evict only keys that expire. The next piece
-//! then begins a new key, which has no time to live. So each piece but the first one asks for the time to live before it is renewed.
+//! The target may remove the collected pieces at any time, for example to free memory: some policies evict
+//! only keys that expire. The next piece then begins a new key, which has no time to live. So each piece but
+//! the first one asks for the time to live before it is renewed.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 
@@ -20,7 +22,8 @@ const AT_ONCE: usize = 500;
 /// The pieces expire this long after the newest one was sent.
 const COLLECTED_MS: u64 = 3_600_000;
 
-/// Gives the collected pieces (KEYS[1]) the key's name (KEYS[2]), with RENAME or RENAMENX (ARGV[1]), and its time to live (ARGV[2]; 0: for ever).
+/// Gives the collected pieces (KEYS[1]) the key's name (KEYS[2]), with RENAME or RENAMENX (ARGV[1]), and its
+/// time to live (ARGV[2]; 0: for ever).
 const TAKE_NAME: &str = "
 if ARGV[2] == '0' then redis.call('PERSIST', KEYS[1]) else redis.call('PEXPIRE', KEYS[1], ARGV[2]) end
 local renamed = redis.call(ARGV[1], KEYS[1], KEYS[2])
@@ -44,8 +47,9 @@ pub(super) fn is_known(kind: &str) -> bool {
     matches!(kind, "string" | "list" | "hash" | "set" | "zset")
 }
 
-/// Copies a key, with arguments of at most `longest` bytes. With `replace` it takes the place of the target's old value. `false` when
-/// nothing was copied: the source has no such key any more, or, without `replace`, the target has one of this name by now.
+/// Copies a key, with arguments of at most `longest` bytes. With `replace` it takes the place of the target's
+/// old value. `false` when nothing was copied: the source has no such key any more, or, without `replace`,
+/// the target has one of this name by now.
 ///
 /// # Errors
 /// [`Unfit`] when only this key cannot be copied.
@@ -129,7 +133,8 @@ struct Pieces<'t> {
     name: Vec<u8>,
     /// The longest argument in bytes that the target takes.
     longest: usize,
-    /// The newest piece. It is sent when the next one comes. A small key has only one, which is sent with the name, in one batch.
+    /// The newest piece. It is sent when the next one comes. A small key has only one, which is sent with the
+    /// name, in one batch.
     waiting: Vec<Cmd>,
     /// A piece has been sent.
     has_begun: bool,
@@ -192,7 +197,8 @@ impl Pieces<'_> {
         })
     }
 
-    /// Gives the pieces the key's name. `false` when there are none, or when the target has a key of this name, which stays.
+    /// Gives the pieces the key's name. `false` when there are none, or when the target has a key of this
+    /// name, which stays.
     fn take_name(&mut self, name: &[u8], ttl_ms: u64, replace: bool) -> Result<bool> {
         if self.waiting.is_empty() {
             return Ok(false);
@@ -212,13 +218,15 @@ impl Pieces<'_> {
     }
 }
 
-/// A name for the pieces of this key. It is in the same slot, so that they can take the key's name, whatever braces that has. It begins with the
-/// key's name, because a user may be allowed only such keys, and it differs between two imports that run at the same time.
+/// A name for the pieces of this key. It is in the same slot, so that they can take the key's name, whatever
+/// braces that has. It begins with the key's name, because a user may be allowed only such keys, and it
+/// differs between two imports that run at the same time.
 fn name_beside(name: &[u8]) -> Vec<u8> {
     // The number of the process would not do: in containers, every import may have the same one.
     let suffix = format!(":import-{:016x}", RandomState::new().build_hasher().finish());
     let beside = |tag: Vec<u8>| [name, suffix.as_bytes(), b"{", tag.as_slice(), b"}"].concat();
-    // Nearly every name is its own tag, or has one that counts here, too. Where braces prevent that, a number is found that fits.
+    // Nearly every name is its own tag, or has one that counts here, too. Where braces prevent that, a number
+    // is found that fits.
     let numbers = (0u32..).map(|number| number.to_string().into_bytes());
     let mut names = std::iter::once(name.to_vec()).chain(numbers).map(beside);
     names

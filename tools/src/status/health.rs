@@ -1,4 +1,5 @@
-//! Collects what the nodes of a cluster report about themselves and about each other, and finds out the state of each.
+//! Collects what the nodes of a cluster report about themselves and about each other, and finds out the state
+//! of each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -27,7 +28,8 @@ pub struct ClusterState {
     pub problems: Vec<Problem>,
     /// The copies of each shard that has slots.
     pub shards: Vec<Shard>,
-    /// How many machines may fail at once, whichever they are, so that all slots are served again after a moment.
+    /// How many machines may fail at once, whichever they are, so that all slots are served again after a
+    /// moment.
     pub machines_that_may_fail: usize,
     /// Why the cluster, or a part of it, does not serve; `None` when it does.
     pub down_reason: Option<String>,
@@ -135,7 +137,8 @@ impl ClusterState {
         let slots_assigned = lines.iter().map(NodeLine::slot_count).sum();
         // Only nodes that serve slots count: one replica that is cut off does not take the cluster down.
         let down = |line: &NodeLine| all.get(&line.id)?.get("cluster_down_reason").cloned();
-        // While a successor is expected the other nodes report that all is well, but clients of these slots have to wait.
+        // While a successor is expected the other nodes report that all is well, but clients of these slots
+        // have to wait.
         let is_silent = |line: &&NodeLine| !line.slots.is_empty() && !alive.contains(line.id.as_str());
         let silent = || {
             lines
@@ -275,7 +278,8 @@ fn state_beside_hidden_master(own: &Fields) -> (String, bool) {
     }
 }
 
-/// The state of a node that answers, and whether it is well. When several things are wrong, the state names their cause.
+/// The state of a node that answers, and whether it is well. When several things are wrong, the state names
+/// their cause.
 fn state_of_answering_node(
     line: &NodeLine,
     own: &Fields,
@@ -315,7 +319,8 @@ fn state_of_answering_node(
             _ => (OUT_OF_SYNC.to_owned(), false),
         };
     }
-    // With `write-ack local` there is no in-sync set: writes wait for no replica, and any replica may take over.
+    // With `write-ack local` there is no in-sync set: writes wait for no replica, and any replica may take
+    // over.
     let is_set_kept = master.and_then(|master| master.get("write_ack")).is_none_or(|ack| ack != "local");
     match report.filter(|_| is_set_kept).and_then(|report| Some((report, report.get("in_sync")?.as_str()))) {
         Some((_, "yes")) if get("master_link_status") == Some("down") => ("link down".to_owned(), false),
@@ -327,7 +332,8 @@ fn state_of_answering_node(
     }
 }
 
-/// Why and for how long a replica is out of sync, as its master reports it; `None` when it is in sync or joining.
+/// Why and for how long a replica is out of sync, as its master reports it; `None` when it is in sync or
+/// joining.
 fn out_of_sync_reason(report: &Fields) -> Option<String> {
     if matches!(report.get("in_sync")?.as_str(), "yes" | "joining") {
         return None;
@@ -358,7 +364,8 @@ mod tests {
             .collect()
     }
 
-    /// The states of a master and its replica that give these answers (`None`: no answer), and whether the cluster is well.
+    /// The states of a master and its replica that give these answers (`None`: no answer), and whether the
+    /// cluster is well.
     fn states(master: Option<&str>, replica: Option<&str>) -> (String, String, bool) {
         let answer = |text: Option<&str>| text.map(fields).ok_or_else(|| anyhow::anyhow!("timed out"));
         let cluster = ClusterState::of(

@@ -9,7 +9,8 @@ use crate::wal::time::utc;
 
 /// Memory is a problem from this part of `maxmemory` on, where writes are refused when it is full. Percent.
 const MEMORY_PERCENT_MAX: u64 = 90;
-/// A certificate is a problem this long before its end. Those that are renewed by a program are renewed earlier.
+/// A certificate is a problem this long before its end. Those that are renewed by a program are renewed
+/// earlier.
 const CERTIFICATE_S_MIN: u64 = 7 * 86_400;
 
 /// The copies of each shard.
@@ -28,7 +29,8 @@ pub fn shards(nodes: &[Node]) -> Vec<Shard> {
         .collect()
 }
 
-/// How many machines may fail at once, whichever they are, so that each shard still has a copy and a majority of the voters is left.
+/// How many machines may fail at once, whichever they are, so that each shard still has a copy and a majority
+/// of the voters is left.
 pub fn machines_that_may_fail(nodes: &[Node], shards: &[Shard]) -> usize {
     let by_copies = shards.iter().map(|shard| shard.machines.len().saturating_sub(1)).min().unwrap_or(0);
     let voters = nodes.iter().filter(|node| node.votes).count();

@@ -25,8 +25,8 @@ pub struct UpArguments {
     /// Leave the cluster running in the background
     #[arg(long)]
     pub(super) detach: bool,
-    /// Options for every node, as holdfast server takes them: -- --appendfsync always. The next up uses them again, unless
-    /// it is given others
+    /// Options for every node, as holdfast server takes them: -- --appendfsync always. The next up uses them
+    /// again, unless it is given others
     #[arg(last = true)]
     pub(super) options: Vec<String>,
 }

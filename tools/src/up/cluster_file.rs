@@ -1,4 +1,5 @@
-//! FORMAT: the nodes of a local cluster, as `cluster.json` in its directory. Only `holdfast up` and `holdfast down` read it.
+//! FORMAT: the nodes of a local cluster, as `cluster.json` in its directory. Only `holdfast up` and
+//! `holdfast down` read it.
 //!
 //! ```text
 //! {
@@ -75,7 +76,8 @@ impl LocalClusterConfig {
     }
 }
 
-/// The cluster in the directory of the arguments, which must name the same nodes. If there is none: a new one.
+/// The cluster in the directory of the arguments, which must name the same nodes. If there is none: a new
+/// one.
 pub(super) fn config_for(arguments: &UpArguments) -> Result<LocalClusterConfig> {
     let wanted = LocalClusterConfig {
         version: CONFIG_VERSION,

@@ -17,8 +17,8 @@ const TIMEOUT_WITHOUT_ALL: Duration = Duration::from_secs(20);
 /// How long to wait until the metadata group has its voters.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Makes one cluster of the lone nodes: assigns slots, joins the nodes, assigns replicas. Each step can be repeated, so the
-/// next `up` completes what an interrupted one has begun.
+/// Makes one cluster of the lone nodes: assigns slots, joins the nodes, assigns replicas. Each step can be
+/// repeated, so the next `up` completes what an interrupted one has begun.
 pub(super) fn form(config: &LocalClusterConfig, progress: &Progress) -> Result<()> {
     let connect = |port| connect(&config.host, port);
     progress.show("giving the masters their slots");
@@ -83,9 +83,10 @@ fn wait_for(what: &str, timeout: Duration, mut done: impl FnMut() -> Result<bool
     }
 }
 
-/// Waits until the metadata group has its voters. While voters are added masters stop serving for moments, which users
-/// should not see after `up` has said that the cluster serves. After [`VOTERS_TIMEOUT`] it goes on all the same: nodes to
-/// which the user gave zones may need fewer voters, and a cluster that has lost nodes has fewer. Both serve as well.
+/// Waits until the metadata group has its voters. While voters are added masters stop serving for moments,
+/// which users should not see after `up` has said that the cluster serves. After [`VOTERS_TIMEOUT`] it goes
+/// on all the same: nodes to which the user gave zones may need fewer voters, and a cluster that has lost
+/// nodes has fewer. Both serve as well.
 fn wait_for_voters(
     cluster: &mut LocalCluster,
     config: &LocalClusterConfig,

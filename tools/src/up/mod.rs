@@ -44,8 +44,8 @@ pub use down::down;
 /// Starts the cluster, waits until it serves, and keeps it running until Ctrl-C unless `--detach`.
 ///
 /// # Errors
-/// When the arguments are refused, a port is taken, or the cluster does not begin to serve. Nodes that were started are then
-/// stopped again.
+/// When the arguments are refused, a port is taken, or the cluster does not begin to serve. Nodes that were
+/// started are then stopped again.
 pub fn up(arguments: &UpArguments) -> Result<()> {
     ensure!(
         arguments.masters >= 3,

@@ -15,8 +15,8 @@ use super::arguments::UpArguments;
 /// File in the cluster's directory with the options that the nodes were last started with.
 const OPTIONS: &str = "options.conf";
 
-/// The configuration line with the cluster's secret, which is made at the first start. On the command line every user of
-/// this machine could read it.
+/// The configuration line with the cluster's secret, which is made at the first start. On the command line
+/// every user of this machine could read it.
 pub(super) fn secret(dir: &Path) -> Result<String> {
     let path = dir.join("cluster-secret.conf");
     if !path.exists() {

@@ -1,4 +1,5 @@
-//! The nodes as processes of this machine: starts them, waits until they answer, notices when one ends, stops them.
+//! The nodes as processes of this machine: starts them, waits until they answer, notices when one ends, stops
+//! them.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
@@ -17,7 +18,8 @@ use super::terminal::Progress;
 
 /// How long the cluster may take to serve, and a node to stop.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
-/// How long to wait for a node that has logged an error and does not answer: it may wait for something that never comes.
+/// How long to wait for a node that has logged an error and does not answer: it may wait for something that
+/// never comes.
 const TIMEOUT_AFTER_ERROR: Duration = Duration::from_secs(5);
 
 pub(super) struct LocalNode {
@@ -70,7 +72,8 @@ impl LocalNode {
             .stdin(Stdio::piped())
             .stdout(output.try_clone()?)
             .stderr(output);
-        // Each node has its own process group. So Ctrl-C reaches only this process, which stops the nodes in order.
+        // Each node has its own process group. So Ctrl-C reaches only this process, which stops the nodes in
+        // order.
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         let mut child = command.spawn().context("cannot start a node")?;
         fs::write(directory.join("node.pid"), child.id().to_string())?;
@@ -240,7 +243,8 @@ pub(super) fn running_node(dir: &Path, port: u16) -> Option<u32> {
     pid("node.pid").or_else(|| pid("LOCK"))
 }
 
-/// Whether this process is still the node on this port. Process IDs are used again, so its command line is checked.
+/// Whether this process is still the node on this port. Process IDs are used again, so its command line is
+/// checked.
 pub(super) fn is_our_node(pid: u32, port: u16) -> bool {
     let Ok(command_line) = fs::read(format!("/proc/{pid}/cmdline")) else { return false };
     let words: Vec<&[u8]> = command_line.split(|&byte| byte == 0).collect();

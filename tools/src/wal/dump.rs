@@ -25,20 +25,22 @@ pub(super) struct Filter {
     /// Only records that touch this key
     #[arg(long)]
     pub(super) key: Option<String>,
-    /// From this LSN on; a log that was set aside is printed from its truncation on, unless this says otherwise
+    /// From this LSN on; a log that was set aside is printed from its truncation on, unless this says
+    /// otherwise
     #[arg(long)]
     pub(super) from: Option<u64>,
     /// Only records before this LSN
     #[arg(long)]
     pub(super) to: Option<u64>,
-    /// From this time on: 2026-11-23, 2026-11-23T22:00:00 (UTC), milliseconds since 1970, or -10m for ten minutes ago
+    /// From this time on: 2026-11-23, 2026-11-23T22:00:00 (UTC), milliseconds since 1970, or -10m for ten
+    /// minutes ago
     #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "MOMENT")]
     pub(super) since: Option<u64>,
     /// Before this time, written in the same way
     #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "MOMENT")]
     pub(super) until: Option<u64>,
-    /// Print one JSON object per line. `mutations` has the name of each change and its fields, always in full: times in
-    /// milliseconds since 1970, bytes as text, and bytes that are no UTF-8 as {"hex": "00ff"}
+    /// Print one JSON object per line. `mutations` has the name of each change and its fields, always in
+    /// full: times in milliseconds since 1970, bytes as text, and bytes that are no UTF-8 as {"hex": "00ff"}
     #[arg(long)]
     pub(super) json: bool,
     /// Print long values in full; --json always does
@@ -56,8 +58,8 @@ pub(super) fn dump(directory: &Path, filter: &Filter, past_damage: bool, out: &m
     Ok(())
 }
 
-/// The LSN at which a set-aside log was truncated: it is the name of the log's directory. The log begins earlier, with a
-/// whole segment, but records before this LSN are still part of the shard's log.
+/// The LSN at which a set-aside log was truncated: it is the name of the log's directory. The log begins
+/// earlier, with a whole segment, but records before this LSN are still part of the shard's log.
 fn truncation_lsn(directory: &Path) -> Option<u64> {
     let is_set_aside = directory.parent()?.file_name()? == SET_ASIDE;
     let digits = directory.file_name()?.to_str()?.split('.').next()?;

@@ -10,7 +10,8 @@ use holdfast_storage::log::{OpenError, RecordVisitor};
 
 use super::explain::explain;
 
-/// Reads the log. Damage is an error, unless `past_damage` is set: then it is reported on standard error and skipped.
+/// Reads the log. Damage is an error, unless `past_damage` is set: then it is reported on standard error and
+/// skipped.
 pub(super) fn read(
     directory: &Path,
     from: Lsn,

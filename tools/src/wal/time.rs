@@ -1,5 +1,5 @@
-//! Prints and parses times. The log has milliseconds since 1970. People read and write dates, in UTC unless they give a time
-//! zone. Proleptic Gregorian calendar.
+//! Prints and parses times. The log has milliseconds since 1970. People read and write dates, in UTC unless
+//! they give a time zone. Proleptic Gregorian calendar.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -28,8 +28,8 @@ pub(crate) fn utc(ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hours:02}:{minutes:02}:{seconds:02}.{millis:03}Z")
 }
 
-/// Parses a time from the command line: `2026-11-23`, `2026-11-23T22:00`, `2026-11-23T22:00:00.5Z`, `…+01:00`, milliseconds
-/// since 1970, or `-10m` for ten minutes ago.
+/// Parses a time from the command line: `2026-11-23`, `2026-11-23T22:00`, `2026-11-23T22:00:00.5Z`,
+/// `…+01:00`, milliseconds since 1970, or `-10m` for ten minutes ago.
 ///
 /// # Errors
 /// When the text is not a time. The message lists what is valid.

@@ -1,6 +1,6 @@
-//! What the metadata leader's core does for the whole cluster: it begins elections for failed masters, conducts them,
-//! and keeps the voters spread. Everything it needs is in the registry and the node table, so that the next leader can
-//! go on where this one stopped.
+//! What the metadata leader's core does for the whole cluster: it begins elections for failed masters,
+//! conducts them, and keeps the voters spread. Everything it needs is in the registry and the node table, so
+//! that the next leader can go on where this one stopped.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -25,12 +25,13 @@ use crate::voters::{desired_standbys, desired_voters};
 
 /// How often the spread of the voters and the standbys are checked.
 const VOTERS_EVERY_MS: u64 = 1000;
-/// A header that a voter has passed on counts for this long. The voter repeats it at every tick while it hears the member.
+/// A header that a voter has passed on counts for this long. The voter repeats it at every tick while it
+/// hears the member.
 const PASSED_ON_VALID_MS: u64 = 500;
 
 impl Cluster {
-    /// Does what the leader of the metadata group has to do now. On any other node it only clears what a leader keeps in
-    /// memory.
+    /// Does what the leader of the metadata group has to do now. On any other node it only clears what a
+    /// leader keeps in memory.
     pub(super) fn do_leader_duties(&mut self, now_ms: u64, out: &mut Outputs) {
         self.withheld.keep_only(&self.registry);
         if self.leader != Some(self.me) {
@@ -141,8 +142,8 @@ impl Cluster {
         })
     }
 
-    /// When the old master's last lease has run out; `None` while that is unknown. This node's own grants count as well
-    /// when it is a voter.
+    /// When the old master's last lease has run out; `None` while that is unknown. This node's own grants
+    /// count as well when it is a voter.
     fn lease_expires_at_ms(
         &mut self,
         now_ms: u64,
@@ -150,8 +151,8 @@ impl Cluster {
         register: &ShardRegister,
         epoch: Epoch,
     ) -> Option<u64> {
-        // A voter that is itself the old master withholds nothing. It reports with its positions that it has stopped
-        // serving.
+        // A voter that is itself the old master withholds nothing. It reports with its positions that it has
+        // stopped serving.
         if self.registry.voters.contains(&self.me) && register.master != self.me {
             let idle_ms = self.since_last_grant_ms(now_ms, register.master);
             self.withheld.note(shard, epoch, self.me, idle_ms, now_ms);
@@ -183,8 +184,9 @@ impl Cluster {
         }
     }
 
-    /// A voter passes on to the metadata leader what the members of an election have reported, if the leader suspects them. The path between them
-    /// may be cut. Some voter hears both: the leader reaches a majority, and so does a member that can lead.
+    /// A voter passes on to the metadata leader what the members of an election have reported, if the leader
+    /// suspects them. The path between them may be cut. Some voter hears both: the leader reaches a majority,
+    /// and so does a member that can lead.
     pub(super) fn pass_on_reports(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();
         let Some(leader) = self.leader.filter(|leader| *leader != self.me && self.table.i_vote()) else {
@@ -205,7 +207,8 @@ impl Cluster {
         }
     }
 
-    /// Whether the master of slots has failed and a living replica can take over, or the master has started again with less than it had.
+    /// Whether the master of slots has failed and a living replica can take over, or the master has started
+    /// again with less than it had.
     fn needs_election(&self, shard: ShardId, register: &ShardRegister) -> bool {
         // Its fence is at the present epoch once it leads, or has won an election.
         let lacks_writes = self.table.get(register.master).is_some_and(|peer| {
@@ -273,7 +276,8 @@ impl Cluster {
             return MemberState { node, health: Health::Fine, heard: true, no_failover, positions };
         }
         let (peer, timeout_ms) = (self.table.get(node), self.node_timeout_ms());
-        // What a start before the recorded one reported is void: a power cut may have removed the end of its log since.
+        // What a start before the recorded one reported is void: a power cut may have removed the end of its
+        // log since.
         let recorded = self.registry.nodes.get(&node).map(|record| record.incarnation);
         let header = peer.and_then(|peer| peer.header.as_ref());
         let header = header.filter(|header| Some(header.incarnation) >= recorded);
@@ -346,7 +350,8 @@ impl Cluster {
         }
         self.standbys_checked_ms = now_ms;
         let (from, timeout_ms) = (self.registry.standbys.clone(), self.node_timeout_ms());
-        // A new standby must have answered. A present one stays until it is lost, also while this node has just started.
+        // A new standby must have answered. A present one stays until it is lost, also while this node has
+        // just started.
         let is_present = |id: NodeId| from.as_ref().is_some_and(|standbys| standbys.contains(&id));
         let is_alive = |id: NodeId| {
             let is_usable =
@@ -360,8 +365,8 @@ impl Cluster {
     }
 }
 
-/// A replica in sync never has more than the master that sent it. If it does, an older directory was put in the place of the master's, which may
-/// lack acknowledged writes. The replica may not have answered yet.
+/// A replica in sync never has more than the master that sent it. If it does, an older directory was put in
+/// the place of the master's, which may lack acknowledged writes. The replica may not have answered yet.
 fn distrust_older_master(election: &Election<'_>, members: &mut [MemberState]) {
     let register = election.register;
     let log_of =

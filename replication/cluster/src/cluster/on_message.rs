@@ -30,7 +30,8 @@ impl Cluster {
             Body::Meet(request) => return self.on_meet(now_ms, &header, request, from_ip, out),
             Body::Welcome { token, seeds } => {
                 if header.cluster == self.registry.cluster {
-                    // Both nodes are in one cluster already, unless one runs on a copy of the other's directory.
+                    // Both nodes are in one cluster already, unless one runs on a copy of the other's
+                    // directory.
                     if self.registry.nodes.contains_key(&header.sender) {
                         let met = self.joining.take_meeting(token);
                         out.events.extend(met.map(|target| Event::Met { target }));
@@ -75,8 +76,8 @@ impl Cluster {
         }
     }
 
-    /// Whether the sender is a member of this cluster, as far as this node knows, and the message is not from an
-    /// earlier start of it.
+    /// Whether the sender is a member of this cluster, as far as this node knows, and the message is not from
+    /// an earlier start of it.
     fn is_from_a_member(&self, header: &Header) -> bool {
         let recorded = self.registry.nodes.get(&header.sender).map(|record| record.incarnation);
         let reported = self.table.get(header.sender).and_then(|p| p.header.as_ref()).map(|h| h.incarnation);
@@ -190,8 +191,8 @@ impl Cluster {
         }
     }
 
-    /// Whether a living member has the id of the sender, which is in another cluster, or believes to be alone in this one: then one of them
-    /// runs on a copy of the other's directory.
+    /// Whether a living member has the id of the sender, which is in another cluster, or believes to be alone
+    /// in this one: then one of them runs on a copy of the other's directory.
     fn is_id_taken(&self, now_ms: u64, header: &Header, is_alone: bool) -> bool {
         let is_alive = |peer: &Peer| peer.heard_within(now_ms, self.node_timeout_ms());
         let is_elsewhere = is_alone || header.cluster != self.registry.cluster;

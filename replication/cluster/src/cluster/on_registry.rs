@@ -1,4 +1,5 @@
-//! How the core processes each new registry: which nodes joined and left, and which role this node now has in its shard.
+//! How the core processes each new registry: which nodes joined and left, and which role this node now has in
+//! its shard.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -15,7 +16,8 @@ use crate::shard_register::Pending;
 use crate::view::Health;
 use holdfast_ids::NodeId;
 
-/// A master that has started again waits for this time for members in sync that do not answer. Its writes would wait for them anyway.
+/// A master that has started again waits for this time for members in sync that do not answer. Its writes
+/// would wait for them anyway.
 const COMPARE_LOGS_MS: u64 = 2000;
 
 impl Cluster {
@@ -84,8 +86,9 @@ impl Cluster {
         self.refresh_view(now_ms, out);
     }
 
-    /// Whether the registry has this node in the shard whose data it holds. A node that was reset and joins its old cluster again reads the
-    /// group's log from the beginning. There it finds how it left the last time, which must not count as a new removal.
+    /// Whether the registry has this node in the shard whose data it holds. A node that was reset and joins
+    /// its old cluster again reads the group's log from the beginning. There it finds how it left the last
+    /// time, which must not count as a new removal.
     pub(super) fn is_in_shard_of_its_data(&self) -> bool {
         let shard = self.registry.nodes.get(&self.me).map(|record| record.shard);
         shard.is_some() && shard == self.positions.map(|positions| positions.shard)
@@ -109,8 +112,8 @@ impl Cluster {
         }
     }
 
-    /// Pings the voters at once when they may grant this master a new lease, so that it need not wait for its next ping: its register has
-    /// changed, or it begins to serve slots.
+    /// Pings the voters at once when they may grant this master a new lease, so that it need not wait for its
+    /// next ping: its register has changed, or it begins to serve slots.
     fn ask_for_lease(&mut self, now_ms: u64, before: &Registry, out: &mut Outputs) {
         let registry = self.registry.clone();
         let mine = registry.shard_of(self.me).filter(|(_, register)| register.master == self.me);
@@ -125,9 +128,9 @@ impl Cluster {
         }
     }
 
-    /// Whether this node, which is to lead after a start, has no less than the others in sync. Their logs are never longer than that of the master
-    /// that wrote them, unless its directory was replaced by an older one. Then an election decides. Members that do not answer are waited for
-    /// only for a moment.
+    /// Whether this node, which is to lead after a start, has no less than the others in sync. Their logs are
+    /// never longer than that of the master that wrote them, unless its directory was replaced by an older
+    /// one. Then an election decides. Members that do not answer are waited for only for a moment.
     fn has_newest_log(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
         let registry = self.registry.clone();
         let since_ms = *self.recorded_ms.get_or_insert(now_ms);
@@ -159,12 +162,12 @@ impl Cluster {
         let role =
             if register.master == self.me { Role::Master } else { Role::Replica { master: register.master } };
         let now = (shard, register.epoch, role);
-        // A node takes its role only once its present start is recorded. A master then leads at the epoch that this record gave it. A
-        // replica has to wait, too: its previous start may have reported positions for an election. Once the new start is recorded, it
-        // knows of every such election.
+        // A node takes its role only once its present start is recorded. A master then leads at the epoch
+        // that this record gave it. A replica has to wait, too: its previous start may have reported
+        // positions for an election. Once the new start is recorded, it knows of every such election.
         //
-        // A node does not begin to lead during an election. It has reported for the election how far its log goes, and that it serves
-        // nothing. It may also have reported that the end of its log is missing.
+        // A node does not begin to lead during an election. It has reported for the election how far its log
+        // goes, and that it serves nothing. It may also have reported that the end of its log is missing.
         let is_electing = matches!(register.pending, Some(Pending::Election { .. }));
         let may_begin = self.start_is_recorded()
             && (role != Role::Master || !is_electing && self.has_newest_log(now_ms, out));

@@ -1,4 +1,5 @@
-//! What the core does for its own shard: it reports where its log stands, and begins and carries out failovers that were asked for.
+//! What the core does for its own shard: it reports where its log stands, and begins and carries out
+//! failovers that were asked for.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -24,8 +25,8 @@ impl Cluster {
         let registry = self.registry.clone();
         let Some((shard, register)) = registry.shard_of(self.me) else { return };
         let Some(Pending::Election { epoch, .. }) = register.pending else { return };
-        // Two reports are news: that this node has stopped serving, and later that its whole log is on its disk. A member that will
-        // be alone in sync does not win before the second one.
+        // Two reports are news: that this node has stopped serving, and later that its whole log is on its
+        // disk. A member that will be alone in sync does not win before the second one.
         let progress =
             |at: LogReport| (at.fence >= epoch, at.fence >= epoch && at.durable_lsn >= at.written.lsn);
         let is_news =
@@ -85,7 +86,8 @@ impl Cluster {
         }
     }
 
-    /// Lets this node lead although it lacks acknowledged writes, unless another member may have them, or has more of them.
+    /// Lets this node lead although it lacks acknowledged writes, unless another member may have them, or has
+    /// more of them.
     fn accept_loss(&mut self, now_ms: u64, only_asks: bool) -> Result<(), Refusal> {
         let registry = self.registry.clone();
         let (shard, register) = registry.shard_of(self.me).ok_or(Refusal::UnknownNode(self.me))?;
@@ -141,15 +143,16 @@ impl Cluster {
         peer.header.as_ref().filter(|_| is_healthy)?.positions
     }
 
-    /// The positions of a member that may have everything this node acknowledged. Under `write-ack local` the in-sync set is not
-    /// kept up to date, so the member must have everything that is written here.
+    /// The positions of a member that may have everything this node acknowledged. Under `write-ack local` the
+    /// in-sync set is not kept up to date, so the member must have everything that is written here.
     fn positions_of_successor(&self, now_ms: u64, node: NodeId) -> Option<LogReport> {
         let written = self.positions.map(|at| at.written);
         let is_kept = self.settings.write_ack == WriteAck::InSync;
         self.positions_if_healthy(now_ms, node).filter(|at| is_kept || Some(at.written) >= written)
     }
 
-    /// A master that cannot write its log hands over at once. When no member can take over, it stays master and serves reads.
+    /// A master that cannot write its log hands over at once. When no member can take over, it stays master
+    /// and serves reads.
     pub(super) fn hand_over_if_log_fails(&mut self, now_ms: u64, out: &mut Outputs) {
         if !self.cannot_write() || !self.registry.serves_slots(self.me) {
             return;
@@ -166,8 +169,8 @@ impl Cluster {
         }
     }
 
-    /// A master has its shard's register follow its own `unclean-failover`. While a shard has no running master, the register keeps
-    /// its value.
+    /// A master has its shard's register follow its own `unclean-failover`. While a shard has no running
+    /// master, the register keeps its value.
     pub(super) fn update_unclean_failover(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();
         let Some((shard, register)) = registry.shard_of(self.me) else { return };
@@ -200,9 +203,10 @@ impl Cluster {
         }
     }
 
-    /// This node's positions as it reports them to others. Of the time for which the stream has been down, only the part before the
-    /// master fell silent counts. So a long election makes no replica too stale to win it. A node that most voters do not answer would get
-    /// no lease, so it is as useless as a master as one that cannot write.
+    /// This node's positions as it reports them to others. Of the time for which the stream has been down,
+    /// only the part before the master fell silent counts. So a long election makes no replica too stale to
+    /// win it. A node that most voters do not answer would get no lease, so it is as useless as a master as
+    /// one that cannot write.
     pub(super) fn my_positions(&self, now_ms: u64) -> Option<LogReport> {
         let mut positions = self.positions?;
         positions.can_write &= !self.is_cut_off(now_ms);

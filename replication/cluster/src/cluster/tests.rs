@@ -101,7 +101,8 @@ fn a_voter_reports_a_suspicion_to_the_other_voters_at_once() {
     assert_eq!(receivers, [2, 3, 4, 5].map(|n| Destination::Node(node_id(n))));
 }
 
-/// The core of node 1, which suspects node 2 since 2001. Node 1 is a voter, and the metadata leader if `leads`.
+/// The core of node 1, which suspects node 2 since 2001. Node 1 is a voter, and the metadata leader if
+/// `leads`.
 fn suspecting_2(registry: &Registry, leads: bool) -> Cluster {
     let mut c = core(1, registry);
     c.step(1001, Input::Leader(leads.then_some(node_id(1))));

@@ -10,7 +10,8 @@ use crate::change::{Change, Expected, NodeRecord, Outcome, Refusal};
 use crate::shard_register::ShardRegister;
 use crate::start_claim::StartClaim;
 
-/// How many forgotten nodes are remembered. CLUSTER FORGET is sent to every node in turn, and has to succeed on each.
+/// How many forgotten nodes are remembered. CLUSTER FORGET is sent to every node in turn, and has to succeed
+/// on each.
 const FORGOTTEN_KEPT: usize = 64;
 
 impl Registry {
@@ -124,7 +125,8 @@ impl Registry {
         self.update_durations();
     }
 
-    /// Removes a member from its shard. A shard without members is removed as well, and its slots become unassigned.
+    /// Removes a member from its shard. A shard without members is removed as well, and its slots become
+    /// unassigned.
     fn leave_shard(&mut self, node: NodeId) {
         let epoch = self.current_epoch.next();
         let Some(shard) = self.nodes.get(&node).map(|record| record.shard) else { return };
@@ -166,8 +168,8 @@ impl Registry {
         Ok(Outcome::Done)
     }
 
-    /// Gives a master that has started again a new epoch. After a power failure it may lack records that it had sent to its replicas.
-    /// The new epoch keeps what it writes from now on distinct from those records.
+    /// Gives a master that has started again a new epoch. After a power failure it may lack records that it
+    /// had sent to its replicas. The new epoch keeps what it writes from now on distinct from those records.
     fn begin_epoch_after_restart(&mut self, node: NodeId) {
         let epoch = self.current_epoch.next();
         let Some(shard) = self.nodes.get(&node).map(|record| record.shard) else { return };

@@ -28,8 +28,8 @@ fn a_dead_master_is_replaced_within_the_timeout_and_half_a_second() {
     );
 }
 
-/// Its machine refuses connections at once. So the others do not wait for the node timeout, and all other slots are served
-/// meanwhile.
+/// Its machine refuses connections at once. So the others do not wait for the node timeout, and all other
+/// slots are served meanwhile.
 #[test]
 fn a_master_whose_process_is_gone_is_replaced_within_a_second_and_a_half_at_any_node_timeout() {
     for (timeout_ms, seeds) in [(TIMEOUT_MS, 20), (15_000, 20), (60_000, 2)] {
@@ -177,8 +177,8 @@ fn the_minority_promotes_no_replica_and_serves_nothing() {
     let mut w = three_and_three(5);
     let voters: Vec<u8> = w.registry(1).voters.iter().map(|v| node_number(*v)).collect();
     assert_eq!(voters, [1, 2, 3, 4, 5]);
-    // The majority side has the masters 2 and 3, their replicas 5 and 6, and three voters. The other side has master 1, its
-    // replica 4, and two voters.
+    // The majority side has the masters 2 and 3, their replicas 5 and 6, and three voters. The other side has
+    // master 1, its replica 4, and two voters.
     w.partition(&[1, 4], &[2, 3, 5, 6], true);
     w.run(TIMEOUT_MS * 6);
     assert_eq!(w.master_of(1, 2), 1, "its replica is not reachable by the majority");

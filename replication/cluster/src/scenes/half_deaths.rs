@@ -1,9 +1,11 @@
-//! Nodes that only half work: they do not receive, do not send, reach some others only, or lose many messages.
+//! Nodes that only half work: they do not receive, do not send, reach some others only, or lose many
+//! messages.
 
 use super::*;
 
-/// Each path between master 1 and another voter is whole, cut in one direction, or cut in both. A voter that the master reaches in both
-/// directions lets it serve, and any other voter suspects it. So either it has a majority, or it is replaced.
+/// Each path between master 1 and another voter is whole, cut in one direction, or cut in both. A voter that
+/// the master reaches in both directions lets it serve, and any other voter suspects it. So either it has a
+/// majority, or it is replaced.
 #[test]
 fn whatever_paths_of_a_master_are_cut_one_node_serves_its_slots() {
     for cuts in 0..256_u32 {
@@ -57,7 +59,8 @@ fn a_master_that_loses_half_of_all_messages_serves_most_of_the_time_or_is_replac
     }
 }
 
-/// The leader of the metadata group may be on one side of the cut, and the replica that has to take over on the other.
+/// The leader of the metadata group may be on one side of the cut, and the replica that has to take over on
+/// the other.
 #[test]
 fn a_killed_master_is_replaced_although_the_path_between_two_machines_is_cut() {
     // Masters 1, 2 and 3 have the replicas 4, 5 and 6.

@@ -70,8 +70,8 @@ fn a_master_that_cannot_write_stays_when_no_in_sync_replica_can_take_over() {
     }
 }
 
-/// Kills master 1 when it is the only member of its in-sync set. Its own `unclean-failover` is `allowed`; all other nodes have the
-/// opposite.
+/// Kills master 1 when it is the only member of its in-sync set. Its own `unclean-failover` is `allowed`; all
+/// other nodes have the opposite.
 fn kill_only_in_sync_member(allowed: bool) -> World {
     let mut w = World::with(cluster(3, 2), 7);
     for n in 1..=9 {
@@ -122,7 +122,8 @@ fn with_unclean_failover_a_replica_that_is_out_of_sync_takes_over() {
     assert!(!w.registry(2).shards[&shard_id(1)].unclean_failover, "the new master's setting counts");
 }
 
-/// Kills master 1 when no other member has its newest writes. Its own `write-ack` is `own`; all other nodes have `others`.
+/// Kills master 1 when no other member has its newest writes. Its own `write-ack` is `own`; all other nodes
+/// have `others`.
 fn kill_master_with_newest_writes(own: WriteAck, others: WriteAck) -> World {
     let mut w = World::with(cluster(3, 2), 7);
     for n in 1..=9 {

@@ -19,8 +19,8 @@ fn a_hundred_nodes_agree_and_fail_over() {
     let (messages, reports) = (w.messages, w.reports);
     w.run(10_000);
     let per_node_second = (w.messages - messages) / 1000;
-    // For comparison: Redis pings each of the other nodes every half timeout. That is 99 pings a second here, and as many pongs. A
-    // quarter of the messages counted here renew leases.
+    // For comparison: Redis pings each of the other nodes every half timeout. That is 99 pings a second here,
+    // and as many pongs. A quarter of the messages counted here renew leases.
     assert!(per_node_second <= 130, "{per_node_second} messages per node and second");
     std::println!(
         "100 nodes: failover {took} ms; {per_node_second} messages, {} reports per node and second",
@@ -30,7 +30,8 @@ fn a_hundred_nodes_agree_and_fail_over() {
     assert!(w.run_until(3 * TIMEOUT_MS, World::all_ok).is_some());
 }
 
-/// Random kills, starts, freezes, cuts and failovers. When they stop, the cluster is whole again within a time limit.
+/// Random kills, starts, freezes, cuts and failovers. When they stop, the cluster is whole again within a
+/// time limit.
 #[test]
 fn after_random_faults_the_cluster_recovers() {
     for seed in 0..40 {

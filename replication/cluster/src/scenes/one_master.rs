@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// Links from and to the master are cut in one or both directions, it is frozen, and failovers are forced. At every millisecond at
-/// most one node serves its slots. Once everything is repaired, one node does.
+/// Links from and to the master are cut in one or both directions, it is frozen, and failovers are forced. At
+/// every millisecond at most one node serves its slots. Once everything is repaired, one node does.
 #[test]
 fn two_masters_never_serve_a_slot_at_once() {
     let successions = count_successions_under_faults(Changing::Nothing);
@@ -42,8 +42,8 @@ fn count_successions_under_faults(changing: Changing) -> u64 {
             let others: Vec<u8> = (1..=6).filter(|n| *n != master).collect();
             match rng.below(7) {
                 0 => {
-                    // Some nodes still hear the master, and it hears some. Voters that know of the election grant it no more
-                    // leases.
+                    // Some nodes still hear the master, and it hears some. Voters that know of the election
+                    // grant it no more leases.
                     for &other in &others {
                         w.cut_one_way(master, other, rng.below(2) == 0);
                         w.cut_one_way(other, master, rng.below(3) == 0);
@@ -59,7 +59,8 @@ fn count_successions_under_faults(changing: Changing) -> u64 {
                     }
                 }
                 4 => {
-                    // Its machine, or a firewall in front of it, refuses connections from some or all of the others.
+                    // Its machine, or a firewall in front of it, refuses connections from some or all of the
+                    // others.
                     let (some, of) = (1 + rng.below(3), 3);
                     for &other in &others {
                         w.reject(other, master, rng.below(of) < some);

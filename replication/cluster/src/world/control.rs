@@ -63,7 +63,8 @@ impl World {
         }
     }
 
-    /// Lets a firewall in front of `to` refuse connections and drop messages from `from`, or lets them pass again.
+    /// Lets a firewall in front of `to` refuse connections and drop messages from `from`, or lets them pass
+    /// again.
     pub fn reject(&mut self, from: u8, to: u8, reject: bool) {
         self.cut_one_way(from, to, reject);
         let link = (crate::testing::node_id(from), crate::testing::node_id(to));

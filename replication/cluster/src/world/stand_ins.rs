@@ -20,7 +20,8 @@ impl World {
         voters.iter().filter(reached).count() * 2 > voters.len()
     }
 
-    /// Whether a node reaches the leader, by itself or through a voter. Voters pass on proposals and decisions.
+    /// Whether a node reaches the leader, by itself or through a voter. Voters pass on proposals and
+    /// decisions.
     pub(super) fn reaches_leader(&self, id: NodeId, leader: NodeId) -> bool {
         let is_between = |voter: &NodeId| {
             self.is_up(*voter) && self.connected(id, *voter) && self.connected(*voter, leader)
@@ -156,7 +157,8 @@ impl World {
     pub(super) fn report_positions(&mut self, id: NodeId) {
         let now_ms = self.now_ms;
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        // A node that has started again counts as a member of the shard whose log it has, until it is told its role.
+        // A node that has started again counts as a member of the shard whose log it has, until it is told
+        // its role.
         let shard = node.role.map_or(node.positions.shard, |(shard, ..)| shard);
         if shard == ShardId::default() {
             return;

@@ -1,9 +1,11 @@
-//! A model of in-sync replication, checked exhaustively: one shard, its register in the metadata group, and every order of events within
-//! limits. The model calls the rules of holdfast-cluster themselves. No acknowledged write may be lost, and when any protection is switched
-//! off, one must be lost. docs/safety-tests.md has the results so far.
+//! A model of in-sync replication, checked exhaustively: one shard, its register in the metadata group, and
+//! every order of events within limits. The model calls the rules of holdfast-cluster themselves. No
+//! acknowledged write may be lost, and when any protection is switched off, one must be lost.
+//! docs/safety-tests.md has the results so far.
 //!
-//! `cargo test -p holdfast-cluster --test in_sync_model -- --nocapture` prints the number of states. To search within other limits:
-//! `HOLDFAST_MODEL='members=3 epochs=4 writes=2 …' cargo test --release … search_within_given_limits`; see [`search_within_given_limits`].
+//! `cargo test -p holdfast-cluster --test in_sync_model -- --nocapture` prints the number of states. To
+//! search within other limits: `HOLDFAST_MODEL='members=3 epochs=4 writes=2 …' cargo test --release …
+//! search_within_given_limits`; see [`search_within_given_limits`].
 
 /// The state of one shard.
 mod state;
@@ -49,8 +51,8 @@ fn search_and_print(model: &Model, states_max: usize) -> Found {
     found
 }
 
-/// Prints the steps that lead to a fault, with consistent names of the members. The search treats states that differ only in the members'
-/// names as one, so the names in `path` may change from step to step.
+/// Prints the steps that lead to a fault, with consistent names of the members. The search treats states that
+/// differ only in the members' names as one, so the names in `path` may change from step to step.
 fn print_steps(model: &Model, path: &[Step]) {
     let mut named = model.start();
     let mut least = model.canonical(&named);
@@ -65,7 +67,8 @@ fn print_steps(model: &Model, path: &[Step]) {
     }
 }
 
-/// A state as text. `|1` is the record that begins epoch 1, `w1` is write 1. Records in brackets are not on the disk.
+/// A state as text. `|1` is the record that begins epoch 1, `w1` is write 1. Records in brackets are not on
+/// the disk.
 fn show(state: &State, members: u8) -> String {
     let node = |n: u8| {
         let node = &state.nodes[usize::from(n)];
@@ -147,8 +150,10 @@ fn a_shard_answers_again_when_a_replica_dies_while_it_is_added() {
     assert_eq!(without.epochs_with_writes, 0, "without it a write must wait for ever");
 }
 
-/// Searches within the limits that `HOLDFAST_MODEL` gives as `name=number`: `members epochs writes proposals crashes losses handovers
-/// switches always unclean forces`. `states=` limits the number of states, and `without=` takes the name of a protection to switch off.
+/// Searches within the limits that `HOLDFAST_MODEL` gives as `name=number`:
+/// `members epochs writes proposals crashes losses handovers switches always unclean
+/// forces`. `states=` limits the number of states, and `without=` takes the name of a protection to switch
+/// off.
 #[test]
 fn search_within_given_limits() {
     let Ok(given) = std::env::var("HOLDFAST_MODEL") else { return };

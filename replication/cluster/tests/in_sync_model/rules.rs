@@ -1,5 +1,5 @@
-//! Calls the rules of holdfast-cluster with the model's state: the register's transitions, the master's keeper of the in-sync set, and
-//! the decision of an election.
+//! Calls the rules of holdfast-cluster with the model's state: the register's transitions, the master's
+//! keeper of the in-sync set, and the decision of an election.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,8 @@ use crate::state::{
 
 /// The id of the modelled shard.
 pub const SHARD: ShardId = ShardId([9; 20]);
-/// The generation of the register now, and the one that a proposer has seen when the register has changed since.
+/// The generation of the register now, and the one that a proposer has seen when the register has changed
+/// since.
 const NOW: u64 = 1;
 const BEFORE: u64 = 0;
 const LAG_MAX_MS: u64 = 1000;
@@ -93,7 +94,8 @@ impl Proposal {
     }
 }
 
-/// Applies a transition to the register. Returns whether its generation moved; `None` when the transition was refused.
+/// Applies a transition to the register. Returns whether its generation moved; `None` when the transition was
+/// refused.
 pub fn change_register(
     state: &mut State,
     (members, allows_unclean): (u8, bool),
@@ -194,8 +196,8 @@ pub fn new_set(change: &SetChange, now: Set) -> Set {
     }
 }
 
-/// What the metadata leader decides about the election under way. `flip` reverses the order of the members' ids, which decide between
-/// equals.
+/// What the metadata leader decides about the election under way. `flip` reverses the order of the members'
+/// ids, which decide between equals.
 pub fn decide(
     state: &State,
     members: u8,

@@ -1,5 +1,5 @@
-//! The state of one shard in the model. It is small, so that millions of states fit into memory. LogReport count records;
-//! members are numbers.
+//! The state of one shard in the model. It is small, so that millions of states fit into memory. LogReport
+//! count records; members are numbers.
 
 /// The most members that a shard can have.
 pub const MEMBERS_MAX: usize = 3;
@@ -14,8 +14,8 @@ pub const fn bit(member: u8) -> Set {
     1 << member
 }
 
-/// A log. A record has its epoch in the lower half of the byte and the number of its write in the upper half. Number 0
-/// marks the record that begins an epoch.
+/// A log. A record has its epoch in the lower half of the byte and the number of its write in the upper half.
+/// Number 0 marks the record that begins an epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Log {
     records: [u8; RECORDS_MAX],
@@ -183,7 +183,8 @@ pub enum Change {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Proposal {
     pub change: Change,
-    /// The register as the proposer saw it: epoch, master, and the epoch of the election or handover under way.
+    /// The register as the proposer saw it: epoch, master, and the epoch of the election or handover under
+    /// way.
     pub seen: (u8, u8, Option<u8>),
     /// The register has not changed since.
     pub is_current: bool,

@@ -1,5 +1,6 @@
-//! The events that can happen to a shard. A member that is dead, paused, cut off or slow takes no steps for a while. A master answers
-//! clients as soon as the rules allow it. The rules are those of holdfast-cluster (`rules.rs`); each protection can be switched off.
+//! The events that can happen to a shard. A member that is dead, paused, cut off or slow takes no steps for a
+//! while. A master answers clients as soon as the rules allow it. The rules are those of holdfast-cluster
+//! (`rules.rs`); each protection can be switched off.
 
 use holdfast_cluster::in_sync::{SetChange, WriteAck};
 use holdfast_cluster::promotion::Decision;
@@ -86,8 +87,8 @@ pub struct Model {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
     Write(u8),
-    /// A member connects to a master (its log is truncated where the two diverge) or receives the next record. The master learns how far it
-    /// is.
+    /// A member connects to a master (its log is truncated where the two diverge) or receives the next
+    /// record. The master learns how far it is.
     Follow {
         node: u8,
         master: u8,
@@ -116,7 +117,8 @@ pub enum Step {
     BeginElection(Option<u8>),
     /// A member learns of the election, stops if it is master, and reports its positions.
     Report(u8),
-    /// The metadata leader decides with what it knows. Ids decide between equals; `flip` reverses their order.
+    /// The metadata leader decides with what it knows. Ids decide between equals; `flip` reverses their
+    /// order.
     Decide {
         flip: bool,
     },
@@ -143,7 +145,8 @@ impl Model {
         state
     }
 
-    /// The state that stands for all states that differ only in the members' names. When one member is dead from the start, names matter.
+    /// The state that stands for all states that differ only in the members' names. When one member is dead
+    /// from the start, names matter.
     pub fn canonical(&self, state: &State) -> State {
         if self.is_stalled { *state } else { state.canonical(self.members) }
     }
@@ -192,8 +195,8 @@ impl Model {
         let mut next = *state;
         self.do_step(&mut next, step)?;
         if next.left.losses == 0 && !self.is_always_synced {
-            // When no power cut can follow, it does not matter when records are synced. All count as synced, so that there are fewer
-            // states.
+            // When no power cut can follow, it does not matter when records are synced. All count as synced,
+            // so that there are fewer states.
             for node in &mut next.nodes {
                 node.disk = node.log.len();
                 node.reported
@@ -285,7 +288,8 @@ impl Model {
         Some(Epoch(u64::from(state.register.newest) + 1))
     }
 
-    /// Whether a copy may be lost now. A shard survives the loss of one copy at a time, so it has to be well again before the next one.
+    /// Whether a copy may be lost now. A shard survives the loss of one copy at a time, so it has to be well
+    /// again before the next one.
     fn may_lose(&self, state: &State) -> bool {
         let has_all = |n: u8| {
             let node = &state.nodes[usize::from(n)];
@@ -407,7 +411,8 @@ impl Model {
                 let register = s.register;
                 let node = s.node(n);
                 node.is_local = !node.is_local;
-                // What was told under `local` is promised from the moment at which it is committed under `in-sync`.
+                // What was told under `local` is promised from the moment at which it is committed under
+                // `in-sync`.
                 node.lead.iter_mut().for_each(|lead| lead.answered = 0);
                 let leads =
                     register.master == n && node.lead.is_some_and(|lead| lead.epoch == register.epoch);
@@ -425,7 +430,8 @@ impl Model {
         let acknowledged = lead.acknowledged.max(self.committed(s, master, &lead));
         let is_linked = lead.linked & bit(n) != 0;
         let node = s.node(n);
-        // A member whose start is not recorded may not know of an election for which its previous start reported positions.
+        // A member whose start is not recorded may not know of an election for which its previous start
+        // reported positions.
         need(node.recorded && node.lead.is_none() && lead.epoch >= node.fence.max(node.known_epoch))?;
         if is_linked {
             need(node.log.len() < leader.log.len())?;

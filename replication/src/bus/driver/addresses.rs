@@ -1,5 +1,5 @@
-//! Finds members that are not where the registry has them: by what other members say, by host names, and by `cluster-seeds`. Whoever answers at an
-//! address proves its id there, so a wrong address does no harm.
+//! Finds members that are not where the registry has them: by what other members say, by host names, and by
+//! `cluster-seeds`. Whoever answers at an address proves its id there, so a wrong address does no harm.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,7 +14,8 @@ use crate::requests::Announced;
 
 /// While a member does not answer, its host name is looked up again after this time.
 const LOOK_UP_EVERY_MS: u64 = 2000;
-/// At most this many members' names are looked up at once, and at most this many addresses of a name in `cluster-seeds` are asked.
+/// At most this many members' names are looked up at once, and at most this many addresses of a name in
+/// `cluster-seeds` are asked.
 const ASKED_MAX: usize = 16;
 /// At most this many ports of members are tried at each host in `cluster-seeds`.
 const PORTS_MAX: usize = 4;
@@ -39,7 +40,8 @@ impl Driver {
         fastrand::shuffle(&mut hosts);
         hosts.truncate(ASKED_MAX);
         if !self.group.has_leader() {
-            // Nodes that share a machine read the same file, and none of them would find the others at its own port.
+            // Nodes that share a machine read the same file, and none of them would find the others at its
+            // own port.
             let known = self.group_state.borrow().registry.clone();
             let of_members: BTreeSet<u16> = known.nodes.values().map(|node| node.address.bus_port).collect();
             for (host, port) in &self.config.announced.seeds {

@@ -1,5 +1,5 @@
-//! A node that asks another cluster to admit it gives up its own, with every key in it. So it must have none, and from then on it takes no
-//! writes until the meeting has ended: they would be acknowledged and lost.
+//! A node that asks another cluster to admit it gives up its own, with every key in it. So it must have none,
+//! and from then on it takes no writes until the meeting has ended: they would be acknowledged and lost.
 
 use tokio::sync::oneshot;
 
@@ -7,7 +7,8 @@ use super::Driver;
 use crate::stream::role::Order;
 
 impl Driver {
-    /// Whether this node may ask now. If it has a key after all, the core hears of it, and asks the other node to join instead.
+    /// Whether this node may ask now. If it has a key after all, the core hears of it, and asks the other
+    /// node to join instead.
     pub(super) async fn may_ask_to_join(&mut self) -> bool {
         if self.asks_to_join {
             return true;

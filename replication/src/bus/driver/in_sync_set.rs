@@ -1,5 +1,5 @@
-//! The in-sync set: a master has its lagging replicas dropped and the others added, and a replica leaves it before it stops or joins
-//! another shard.
+//! The in-sync set: a master has its lagging replicas dropped and the others added, and a replica leaves it
+//! before it stops or joins another shard.
 
 use holdfast_cluster::change::{Change, Outcome};
 use holdfast_cluster::in_sync::OutOfSyncReason;
@@ -12,8 +12,8 @@ use crate::requests::{Answer, RequestFailure};
 use crate::stream::replicas::InSyncChange;
 
 impl Driver {
-    /// Asks the metadata group to drop lagging replicas from the in-sync set, and to add those that have caught up. The register also gets
-    /// the `write-ack` by which this master acknowledges.
+    /// Asks the metadata group to drop lagging replicas from the in-sync set, and to add those that have
+    /// caught up. The register also gets the `write-ack` by which this master acknowledges.
     pub(super) fn keep_in_sync_set(&mut self) {
         let registry = self.group_state.borrow().registry.clone();
         let me = self.me.identity().node;
@@ -31,7 +31,8 @@ impl Driver {
         if from != register.in_sync || generation != register.generation {
             return;
         }
-        // The replicas may be silent because nothing reaches this node. Alone in the set, it could not be replaced.
+        // The replicas may be silent because nothing reaches this node. Alone in the set, it could not be
+        // replaced.
         if !to.is_superset(&from) && !self.stream.replicas.has_lease() {
             return;
         }
@@ -51,8 +52,8 @@ impl Driver {
         self.propose(change, |result| TaskResult::InSync(result.err()));
     }
 
-    /// Whether this replica is in the in-sync set and has to ask its master to be dropped from it. If the master then stays alone in the
-    /// set, everything that it has acknowledged must be on its disk first.
+    /// Whether this replica is in the in-sync set and has to ask its master to be dropped from it. If the
+    /// master then stays alone in the set, everything that it has acknowledged must be on its disk first.
     pub(super) fn must_ask_master_to_leave(&self) -> bool {
         let registry = self.group_state.borrow().registry.clone();
         let me = self.me.identity().node;
@@ -61,21 +62,24 @@ impl Driver {
             .is_some_and(|(_, register)| register.master != me && register.in_sync.contains(&me))
     }
 
-    /// Whether `master` leads another shard. REPLICATE of the master that this replica already follows changes nothing.
+    /// Whether `master` leads another shard. REPLICATE of the master that this replica already follows
+    /// changes nothing.
     pub(super) fn leads_another_shard(&self, master: NodeId) -> bool {
         let registry = self.group_state.borrow().registry.clone();
         let own = registry.shard_of(self.me.identity().node).map(|(shard, _)| shard);
         registry.is_master(master) && registry.shard_of(master).map(|(shard, _)| shard) != own
     }
 
-    /// Asks the master to have this replica dropped from the in-sync set. `then` is done when that has happened.
+    /// Asks the master to have this replica dropped from the in-sync set. `then` is done when that has
+    /// happened.
     pub(super) fn leave_in_sync_set_first(&mut self, then: AfterLeaving, answer: Answer) {
         self.stream.member.leave_requested.notify_waiters();
         self.leave_requests.add(then, answer, platform::now_ms());
     }
 
-    /// Continues the requests for which this replica has left the in-sync set. While the master does not answer, this replica does not join
-    /// another shard: the master may come back without data that its disk had not synced, and this replica has that data.
+    /// Continues the requests for which this replica has left the in-sync set. While the master does not
+    /// answer, this replica does not join another shard: the master may come back without data that its disk
+    /// had not synced, and this replica has that data.
     pub(super) fn finish_leave_requests(&mut self) {
         if self.leave_requests.is_empty() {
             return;

@@ -1,4 +1,5 @@
-//! A node that is to leave the cluster takes its copy of the data away. It may only leave while another member in sync has them, too.
+//! A node that is to leave the cluster takes its copy of the data away. It may only leave while another
+//! member in sync has them, too.
 
 use std::sync::Arc;
 
@@ -26,7 +27,8 @@ pub(super) struct LeavingCopy {
     status: Arc<Status>,
 }
 
-/// The register of a replica's shard, if the replica has a copy that counts: the shard has slots, and the replica is in sync.
+/// The register of a replica's shard, if the replica has a copy that counts: the shard has slots, and the
+/// replica is in sync.
 fn register_of_copy(registry: &Registry, node: NodeId) -> Option<&ShardRegister> {
     let (shard, register) = registry.shard_of(node)?;
     let counts =
@@ -34,8 +36,9 @@ fn register_of_copy(registry: &Registry, node: NodeId) -> Option<&ShardRegister>
     counts.then_some(register)
 }
 
-/// Whether a member has reported under the shard's present epoch that it has all data. When a master starts again, a new epoch begins. Its log may
-/// have lost its end in the restart. Then it does not lead, and an election finds the member that has more.
+/// Whether a member has reported under the shard's present epoch that it has all data. When a master starts
+/// again, a new epoch begins. Its log may have lost its end in the restart. Then it does not lead, and an
+/// election finds the member that has more.
 fn has_everything(reported: Option<LogReport>, register: &ShardRegister) -> bool {
     reported.is_some_and(|at| at.whole && at.trusted && at.fence >= register.epoch)
 }
@@ -73,7 +76,8 @@ impl LeavingCopy {
         )))
     }
 
-    /// Whether the process that the registry has as this node runs now. A new connection shows that. What was heard of it lately does not.
+    /// Whether the process that the registry has as this node runs now. A new connection shows that. What was
+    /// heard of it lately does not.
     async fn answers(&self, node: NodeId, registry: &Registry) -> bool {
         let recorded = registry.nodes.get(&node).map(|record| record.incarnation);
         let Some(bus) = self.book.bus_of(node).filter(|_| node != self.me.node) else {

@@ -1,6 +1,6 @@
-//! A voter of the metadata group leaves the cluster for good. If too few other voters are left that answer, the rest could never elect a leader
-//! again: a cluster of two nodes has one voter. So other nodes vote in its place before it leaves. A node that only stops passes its vote on,
-//! too, if another node can take it.
+//! A voter of the metadata group leaves the cluster for good. If too few other voters are left that answer,
+//! the rest could never elect a leader again: a cluster of two nodes has one voter. So other nodes vote in
+//! its place before it leaves. A node that only stops passes its vote on, too, if another node can take it.
 
 use std::sync::Arc;
 
@@ -36,8 +36,8 @@ impl Driver {
         LeavingVote { of, group: self.group.clone(), status: self.status.clone(), patience_ms }
     }
 
-    /// Whether this node can use a vote. Raft waits for the disk, and a disk that hangs for the shard's log hangs for Raft's, too, as soon as Raft
-    /// writes.
+    /// Whether this node can use a vote. Raft waits for the disk, and a disk that hangs for the shard's log
+    /// hangs for Raft's, too, as soon as Raft writes.
     pub(super) fn can_vote(&self) -> bool {
         let disk_hangs = self.group.has_hanging_disk() || self.stream.member.has_hanging_disk();
         !disk_hangs && !self.is_stopping && !self.group_state.borrow().has_stopped
@@ -86,7 +86,8 @@ impl Driver {
 }
 
 impl LeavingVote {
-    /// Returns when the metadata group does not need this vote, or when no other node is there that could go on without this one.
+    /// Returns when the metadata group does not need this vote, or when no other node is there that could go
+    /// on without this one.
     ///
     /// # Errors
     /// When no other node votes in time, or that is not known.

@@ -1,4 +1,5 @@
-//! Whether this node may lead its shard as the registry says. If its data may lack acknowledged writes, an election decides first.
+//! Whether this node may lead its shard as the registry says. If its data may lack acknowledged writes, an
+//! election decides first.
 
 use holdfast_cluster::change::Change;
 use holdfast_ids::{Epoch, ShardId};
@@ -6,8 +7,8 @@ use holdfast_ids::{Epoch, ShardId};
 use super::Driver;
 
 impl Driver {
-    /// Asks for an election if this node is to lead but its data may lack acknowledged writes. The freshest in-sync member wins, which may
-    /// be this node itself.
+    /// Asks for an election if this node is to lead but its data may lack acknowledged writes. The freshest
+    /// in-sync member wins, which may be this node itself.
     pub(super) fn request_election(&mut self) {
         let Some((shard, epoch)) = self.needs_election else { return };
         let registry = self.group_state.borrow().registry.clone();
@@ -23,10 +24,11 @@ impl Driver {
         }
     }
 
-    /// Whether this node may lead as the registry says. If its log may have lost acknowledged writes, an election has to decide first.
+    /// Whether this node may lead as the registry says. If its log may have lost acknowledged writes, an
+    /// election has to decide first.
     pub(super) fn may_lead(&mut self, shard: ShardId, epoch: Epoch) -> bool {
-        // An election fences its members at the epoch that its winner gets. If this node has just won, its fence is at exactly this epoch,
-        // and its log has not begun the epoch yet.
+        // An election fences its members at the epoch that its winner gets. If this node has just won, its
+        // fence is at exactly this epoch, and its log has not begun the epoch yet.
         let elected_now =
             self.stream.member.fence() == epoch && self.stream.member.store.log().epoch() < epoch;
         // If an operator has accepted the loss, it leads with the data that it has.
@@ -37,7 +39,8 @@ impl Driver {
             return false;
         }
         let registry = self.group_state.borrow().registry.clone();
-        // Alone in sync it wins the election at once, unless the metadata leader knows that this directory is older.
+        // Alone in sync it wins the election at once, unless the metadata leader knows that this directory is
+        // older.
         let has_company = registry.shards.get(&shard).is_some_and(|register| !register.replicas.is_empty());
         if self.stream.member.is_trusted() || !has_company || elected_now {
             return true;

@@ -1,4 +1,5 @@
-//! How this node leaves its cluster: it joins another one, or was forgotten or reset, and then begins a cluster of its own.
+//! How this node leaves its cluster: it joins another one, or was forgotten or reset, and then begins a
+//! cluster of its own.
 
 use std::io;
 
@@ -31,9 +32,9 @@ impl Driver {
         }
     }
 
-    /// Founds a new cluster when this node has been in none for the node timeout. That happens when the node was killed, or its CLUSTER RESET
-    /// failed, while its cluster forgot it; and when founding failed before, for example because the disk hung. (A node that joins sees for a
-    /// moment a registry without itself.)
+    /// Founds a new cluster when this node has been in none for the node timeout. That happens when the node
+    /// was killed, or its CLUSTER RESET failed, while its cluster forgot it; and when founding failed before,
+    /// for example because the disk hung. (A node that joins sees for a moment a registry without itself.)
     pub(super) async fn refound_when_in_no_cluster(&mut self, now_ms: u64) {
         let registry = self.group_state.borrow().registry.clone();
         let is_forgotten = registry.is_founded() && !registry.nodes.contains_key(&self.me.identity().node);
@@ -55,7 +56,8 @@ impl Driver {
         }
     }
 
-    /// Asks other members whether the cluster has forgotten this node. After a long absence no leader sends it the registry any more.
+    /// Asks other members whether the cluster has forgotten this node. After a long absence no leader sends
+    /// it the registry any more.
     pub(super) fn ask_whether_forgotten(&mut self, now_ms: u64) {
         let has_leader = self.group.has_leader();
         let since_ms = self.leaderless_since_ms.get_or_insert(now_ms);

@@ -87,7 +87,8 @@ impl Driver {
         answer.send(result).ok();
     }
 
-    /// Moves slots to another master. If this node is their master, it is the source; else their master is asked.
+    /// Moves slots to another master. If this node is their master, it is the source; else their master is
+    /// asked.
     pub(super) fn move_slots(
         &self,
         (name, slots, to): (MoveName, Vec<SlotRange>, NodeId),

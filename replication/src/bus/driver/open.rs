@@ -33,7 +33,8 @@ use crate::wire::start_book::own_start;
 const CONNECTION_EVENTS_MAX: usize = 1024;
 
 impl Driver {
-    /// Opens the metadata group (and founds one in a fresh directory) and listens. Must be called on the bus's runtime.
+    /// Opens the metadata group (and founds one in a fresh directory) and listens. Must be called on the
+    /// bus's runtime.
     pub async fn open(
         mut config: BusConfig,
         store: Arc<Store>,
@@ -175,8 +176,8 @@ impl Driver {
     }
 }
 
-/// Opens this node's part in the metadata group. In a fresh directory it founds a cluster. It also does so when it was stopped while it founded one
-/// of its own, because another cluster had removed it.
+/// Opens this node's part in the metadata group. In a fresh directory it founds a cluster. It also does so
+/// when it was stopped while it founded one of its own, because another cluster had removed it.
 async fn open_group(
     config: &BusConfig,
     store: &Store,

@@ -1,4 +1,5 @@
-//! What this node does when the other members do not take it for the node whose directory it has ([`holdfast_cluster::starts`]).
+//! What this node does when the other members do not take it for the node whose directory it has
+//! ([`holdfast_cluster::starts`]).
 
 use holdfast_cluster::Verdict;
 use holdfast_cluster::interface::Input;
@@ -16,7 +17,8 @@ use crate::wire::hello::HelloError;
 use crate::wire::start_book::own_start;
 
 impl Driver {
-    /// Notes in the data directory that the cluster has recorded this start. A later start shows by it that the directory is not older.
+    /// Notes in the data directory that the cluster has recorded this start. A later start shows by it that
+    /// the directory is not older.
     pub(super) fn note_recorded_start(&mut self, registry: &Registry) {
         let recorded = registry.nodes.get(&self.me.identity().node).map(|record| record.incarnation);
         if self.is_start_noted || recorded != Some(self.myself.incarnation) {
@@ -32,8 +34,8 @@ impl Driver {
         });
     }
 
-    /// The only voter of a cluster needs no other node to lead, so nobody would tell it that it is a copy. It looks for the node itself, at the
-    /// address that the registry has.
+    /// The only voter of a cluster needs no other node to lead, so nobody would tell it that it is a copy. It
+    /// looks for the node itself, at the address that the registry has.
     pub(super) async fn look_for_original(&mut self, registry: &Registry) {
         let identity = self.me.identity();
         let recorded = self.book.of(identity.node);
@@ -61,7 +63,8 @@ impl Driver {
         }
     }
 
-    /// A member does not take this process for the node whose directory it has. `start` is the start that it judged.
+    /// A member does not take this process for the node whose directory it has. `start` is the start that it
+    /// judged.
     pub(super) async fn on_not_taken(&mut self, start: Incarnation, verdict: Verdict) {
         if self.is_copy || start != self.myself.incarnation {
             return;
@@ -92,8 +95,8 @@ impl Driver {
         }
     }
 
-    /// Goes on as a start that follows the recorded one, with data that count as damaged, and without what this directory knew of the metadata
-    /// group: its votes there may be of an earlier time, too.
+    /// Goes on as a start that follows the recorded one, with data that count as damaged, and without what
+    /// this directory knew of the metadata group: its votes there may be of an earlier time, too.
     async fn follow_later_start(&mut self, recorded: Incarnation) -> Result<(), StartError> {
         let Some(cluster) = self.group.cluster() else { return Ok(()) };
         // If this process has led until now, it stops.

@@ -1,6 +1,8 @@
-//! CLUSTER RESET: has the cluster remove this node, which throws its data away then. So its slots are closed first. It also has no lease from
-//! then on, because its successor does not wait for the end of it. If the reset fails, the slots open again, but not before it is certain that no
-//! proposal can remove the node any more: the leader of the metadata group may have died before it answered, and the next one commits the change.
+//! CLUSTER RESET: has the cluster remove this node, which throws its data away then. So its slots are closed
+//! first. It also has no lease from then on, because its successor does not wait for the end of it. If the
+//! reset fails, the slots open again, but not before it is certain that no proposal can remove the node any
+//! more: the leader of the metadata group may have died before it answered, and the next one commits the
+//! change.
 
 use std::sync::Arc;
 
@@ -116,7 +118,8 @@ struct LeavingNode<G> {
 }
 
 impl<G: Group> LeavingNode<G> {
-    /// Has the cluster remove this node. Returns when that is decided: after an error no proposal can remove the node any more.
+    /// Has the cluster remove this node. Returns when that is decided: after an error no proposal can remove
+    /// the node any more.
     async fn leave(&self) -> Result<(), RequestFailure> {
         let give_up_ms = platform::now_ms() + self.patience_ms;
         let mut was_member = false;
@@ -137,7 +140,8 @@ impl<G: Group> LeavingNode<G> {
                     if registry.nodes.keys().all(|node| *node == self.me) {
                         return Ok(());
                     }
-                    // Checked again whenever the shard has changed: a member that has started again may have lost the end of its log.
+                    // Checked again whenever the shard has changed: a member that has started again may have
+                    // lost the end of its log.
                     self.group.check_others().await?;
                     removal(&registry, self.me)
                 }
@@ -147,7 +151,8 @@ impl<G: Group> LeavingNode<G> {
                 Err(_) if self.group.was_forgotten().await => return Ok(()),
                 Err(error) => error,
             };
-            // A refusal means that the shard's register has changed. This node knows that in a moment, and proposes the change anew.
+            // A refusal means that the shard's register has changed. This node knows that in a moment, and
+            // proposes the change anew.
             let is_outdated = matches!(error, ProposalError::Refused(_)) && platform::now_ms() < give_up_ms;
             if matches!(error, ProposalError::OutcomeUnknown(_)) {
                 open = Some(change);
@@ -159,7 +164,8 @@ impl<G: Group> LeavingNode<G> {
         }
     }
 
-    /// Checks that the reset throws away nothing that only this node has. What a replica has is at its master, too.
+    /// Checks that the reset throws away nothing that only this node has. What a replica has is at its
+    /// master, too.
     async fn check_is_empty(&self, is_master: bool) -> Result<(), RequestFailure> {
         let store = self.store.clone();
         let looked = platform::spawn_blocking(move || {
@@ -168,7 +174,8 @@ impl<G: Group> LeavingNode<G> {
             }
             let any =
                 |is_so: fn(&Slot) -> bool| SlotId::all().any(|id| store.slots().with(id, |slot| is_so(slot)));
-            // No move begins while the slots are closed. The total of all keys lacks those of slots that have only just arrived.
+            // No move begins while the slots are closed. The total of all keys lacks those of slots that have
+            // only just arrived.
             (any(|slot| slot.move_state() != MoveState::None), any(Slot::holds_keys))
         });
         let why = match looked.await {
@@ -346,7 +353,8 @@ mod tests {
         assert!(scene.leaving.group.proposed.lock().is_none(), "their keys would be lost");
     }
 
-    /// The note that the slot is coming in is deleted a moment later, and not at all while the slots are closed.
+    /// The note that the slot is coming in is deleted a moment later, and not at all while the slots are
+    /// closed.
     #[tokio::test(flavor = "current_thread")]
     async fn a_node_to_which_a_slot_has_just_moved_does_not_leave() {
         const KEY: &[u8] = b"key";

@@ -1,5 +1,5 @@
-//! What clients are shown of replicas and the in-sync set: what a write waits for, and which replicas are out of the set and why. It is
-//! computed when a client asks, so that acknowledgements do not become slower.
+//! What clients are shown of replicas and the in-sync set: what a write waits for, and which replicas are out
+//! of the set and why. It is computed when a client asks, so that acknowledgements do not become slower.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,8 @@ use crate::platform;
 use crate::status::replication::{LinkState, OwnPart, ReplicaSync, SyncState};
 
 impl State {
-    /// The registry has a new in-sync set. Remembers why each missing replica was dropped, for as long as it is missing.
+    /// The registry has a new in-sync set. Remembers why each missing replica was dropped, for as long as it
+    /// is missing.
     pub(super) fn note_set_change(
         &mut self,
         dropped: &[NodeId],

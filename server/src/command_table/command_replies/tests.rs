@@ -54,7 +54,8 @@ struct Redis {
 }
 
 impl Redis {
-    /// Starts redis-server 7.0, from which holdfast's table was generated. `None` when this version is not installed.
+    /// Starts redis-server 7.0, from which holdfast's table was generated. `None` when this version is not
+    /// installed.
     fn start() -> Option<Self> {
         let version = Command::new("redis-server").arg("--version").output().ok()?;
         if !String::from_utf8_lossy(&version.stdout).contains("v=7.0.") {
@@ -92,7 +93,8 @@ fn every_command_and_subcommand_is_described_as_redis_server_describes_it() {
     };
     let mut compared = 0;
     each(|spec| {
-        // A container is compared without its subcommands, because holdfast has only some of them. Each subcommand is compared on its own.
+        // A container is compared without its subcommands, because holdfast has only some of them. Each
+        // subcommand is compared on its own.
         let bare = CommandSpec { subcommands: &[], flags: spec.flags, categories: spec.categories, ..*spec };
         if is_newer(spec) {
             return;

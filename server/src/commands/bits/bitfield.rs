@@ -30,8 +30,8 @@ impl Step {
         !matches!(self.action, Action::Get)
     }
 
-    /// Runs the subcommand on the field's bytes. Returns the reply, which is `None` if the new number does not fit and was
-    /// refused, and whether the number has changed.
+    /// Runs the subcommand on the field's bytes. Returns the reply, which is `None` if the new number does
+    /// not fit and was refused, and whether the number has changed.
     fn run(&self, bytes: &mut [u8]) -> (Option<i64>, bool) {
         let Self { field, action, overflow } = *self;
         let before = field.read(bytes);
@@ -47,7 +47,8 @@ impl Step {
     }
 }
 
-/// BITFIELD key [GET type offset] [OVERFLOW WRAP|SAT|FAIL] [SET type offset value] [INCRBY type offset increment] …
+/// BITFIELD key [GET type offset] [OVERFLOW WRAP|SAT|FAIL] [SET type offset value] [INCRBY type offset
+/// increment] …
 pub fn bitfield(context: &mut DataContext<'_, '_>) -> CommandResult {
     let steps = parse(&context.arguments[2..])?;
     run(context, &steps)
@@ -116,7 +117,8 @@ impl Window {
     }
 }
 
-/// The ranges of bytes that contain fields, in order. Ranges with at most `gap` bytes between them are joined.
+/// The ranges of bytes that contain fields, in order. Ranges with at most `gap` bytes between them are
+/// joined.
 fn ranges(steps: &[Step], gap: u64) -> Vec<Range<u64>> {
     let mut fields: Vec<Range<u64>> = steps.iter().map(|step| step.field.bytes()).collect();
     fields.sort_unstable_by_key(|range| range.start);
@@ -130,7 +132,8 @@ fn ranges(steps: &[Step], gap: u64) -> Vec<Range<u64>> {
     ranges
 }
 
-/// Copies the parts of the string that contain fields, runs the subcommands on the copies, and writes back the copies that have changed.
+/// Copies the parts of the string that contain fields, runs the subcommands on the copies, and writes back
+/// the copies that have changed.
 fn run(context: &mut DataContext<'_, '_>, steps: &[Step]) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
@@ -138,7 +141,8 @@ fn run(context: &mut DataContext<'_, '_>, steps: &[Step]) -> CommandResult {
     let mut buffer = itoa::Buffer::new();
     let string = data.string(key)?.unwrap_or(StringRef::Bytes(b"")).bytes(&mut buffer);
     let length = string.len() as u64;
-    // Each change in the log contains the key. So fields are written together when the bytes between them are not more than the key's.
+    // Each change in the log contains the key. So fields are written together when the bytes between them are
+    // not more than the key's.
     let gap = if end_of_writes.is_some() { key.len() as u64 } else { 0 };
     let mut windows: Vec<Window> =
         ranges(steps, gap).into_iter().map(|range| Window::of(string, range)).collect();
@@ -155,7 +159,8 @@ fn run(context: &mut DataContext<'_, '_>, steps: &[Step]) -> CommandResult {
             None => reply.null(),
         }
     }
-    // As in Redis, the string grows up to the last field that was to be written, even if that write was refused.
+    // As in Redis, the string grows up to the last field that was to be written, even if that write was
+    // refused.
     let length_after = length.max(end_of_writes.unwrap_or(0));
     for Window { start, bytes, is_changed } in windows {
         let end = length_after.min(start + bytes.len() as u64);

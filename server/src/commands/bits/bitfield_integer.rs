@@ -1,4 +1,5 @@
-//! An integer of 1 to 64 bits at any position in a string: its type, its limits, its bytes. The highest bit comes first.
+//! An integer of 1 to 64 bits at any position in a string: its type, its limits, its bytes. The highest bit
+//! comes first.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -40,7 +41,8 @@ pub struct IntegerType {
 }
 
 impl IntegerType {
-    /// Parses a type. It can have up to 64 bits with a sign, but only 63 without, because a reply cannot contain larger numbers.
+    /// Parses a type. It can have up to 64 bits with a sign, but only 63 without, because a reply cannot
+    /// contain larger numbers.
     pub fn parse(word: &[u8]) -> CommandResult<Self> {
         const INVALID: &str = "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.";
         let (is_signed, bits, bits_max) = match word {
@@ -68,8 +70,9 @@ impl IntegerType {
         }
     }
 
-    /// The number that SET stores for `number`. As in Redis, a negative number is read as a very large one if the type has no sign. The
-    /// same happens if the type has fewer than 64 bits and the number is more than 2^63 - 1 below the type's highest number.
+    /// The number that SET stores for `number`. As in Redis, a negative number is read as a very large one if
+    /// the type has no sign. The same happens if the type has fewer than 64 bits and the number is more than
+    /// 2^63 - 1 below the type's highest number.
     pub fn given(self, number: i64) -> i128 {
         let lowest = self.limits().end() - i128::from(i64::MAX);
         let is_low = self.bits < 64 && i128::from(number) < lowest;

@@ -28,7 +28,8 @@ impl Operation {
         }
     }
 
-    /// Combines the block with the same block of another source. Beyond a shorter source's end, its bytes count as zeros.
+    /// Combines the block with the same block of another source. Beyond a shorter source's end, its bytes
+    /// count as zeros.
     fn combine(self, block: &mut [u8], source: &[u8]) {
         let (shared, rest) = block.split_at_mut(source.len());
         let pairs = shared.iter_mut().zip(source);
@@ -88,7 +89,8 @@ fn needed<'a>(operation: Operation, keys: &[&'a [u8]]) -> Vec<&'a [u8]> {
     needed
 }
 
-/// The combined string, as long as the longest source. Works block by block, so that each block stays in the processor's cache.
+/// The combined string, as long as the longest source. Works block by block, so that each block stays in the
+/// processor's cache.
 fn result(operation: Operation, sources: &[&[u8]]) -> Vec<u8> {
     const BLOCK_BYTES: usize = 16 << 10;
     let length = sources.iter().map(|source| source.len()).max().unwrap_or(0);

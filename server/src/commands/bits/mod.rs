@@ -1,4 +1,5 @@
-//! Commands that use strings as arrays of bits. Bit 0 is the highest bit of the first byte. Beyond the string's end all bits are 0.
+//! Commands that use strings as arrays of bits. Bit 0 is the highest bit of the first byte. Beyond the
+//! string's end all bits are 0.
 
 pub mod setbit;
 pub mod search;

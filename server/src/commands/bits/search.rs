@@ -27,8 +27,8 @@ impl Unit {
         bytes as i64 * 8 / self as i64
     }
 
-    /// The bits from unit `start` to unit `end`, both included, in a string of `length` bytes. Negative numbers count from its end. As in
-    /// Redis, a position before the string means its first unit.
+    /// The bits from unit `start` to unit `end`, both included, in a string of `length` bytes. Negative
+    /// numbers count from its end. As in Redis, a position before the string means its first unit.
     fn range(self, start: i64, end: i64, length: usize) -> Range<usize> {
         let count = self.count(length);
         let from_start = |index: i64| if index < 0 { (index + count).max(0) } else { index };

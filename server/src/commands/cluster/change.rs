@@ -1,5 +1,5 @@
-//! CLUSTER subcommands that change the cluster. Each proposes a change to the metadata group. It replies when the change is
-//! committed, or with the reason why it is refused.
+//! CLUSTER subcommands that change the cluster. Each proposes a change to the metadata group. It replies when
+//! the change is committed, or with the reason why it is refused.
 
 use std::future::Future;
 use std::path::Path;
@@ -103,7 +103,8 @@ pub fn propose(handle: Handle, change: Change) -> Answer {
     Box::pin(async move { handle.propose(change).await.map(|_| ()) })
 }
 
-/// CLUSTER DELSLOTS and DELSLOTSRANGE: the whole cluster forgets the owner of these slots. In Redis only the node that gets the command forgets it.
+/// CLUSTER DELSLOTS and DELSLOTSRANGE: the whole cluster forgets the owner of these slots. In Redis only the
+/// node that gets the command forgets it.
 ///
 /// # Errors
 /// As [`check_given_up`].
@@ -120,8 +121,8 @@ fn unassign(
 /// Checks that no slot's keys get out of reach.
 ///
 /// # Errors
-/// When a living member of the shard has them and this node is not the master that serves them. The slots of a shard whose members have all failed
-/// can be given up from any node.
+/// When a living member of the shard has them and this node is not the master that serves them. The slots of
+/// a shard whose members have all failed can be given up from any node.
 fn check_given_up(
     context: &NodeContext<'_, '_, '_>,
     view: &View,

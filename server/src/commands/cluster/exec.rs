@@ -1,6 +1,6 @@
-//! Transactions that consist only of CLUSTER commands, as `redis-cli --cluster fix` sends them (DELSLOTS, ADDSLOTS,
-//! BUMPEPOCH). The metadata group decides on each command before the next one is proposed. As in any transaction, the other
-//! commands still run when one is refused.
+//! Transactions that consist only of CLUSTER commands, as `redis-cli --cluster fix` sends them (DELSLOTS,
+//! ADDSLOTS, BUMPEPOCH). The metadata group decides on each command before the next one is proposed. As in
+//! any transaction, the other commands still run when one is refused.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -23,8 +23,8 @@ enum Part {
     Pending(Pin<Box<dyn Future<Output = Vec<u8>>>>),
 }
 
-/// The subcommands that such a transaction may contain. Others read keys, or would have to read them after the
-/// commands before them have been decided.
+/// The subcommands that such a transaction may contain. Others read keys, or would have to read them after
+/// the commands before them have been decided.
 const ALLOWED: [&str; 7] =
     ["addslots", "addslotsrange", "delslots", "delslotsrange", "setslot", "bumpepoch", "set-config-epoch"];
 

@@ -1,5 +1,5 @@
-//! CLUSTER subcommands that move slots: MIGRATESLOTS and related ones as in Valkey 9, SETSLOT as `redis-cli --cluster` uses it. Each slot
-//! moves as a whole, with all of its keys, while clients are served.
+//! CLUSTER subcommands that move slots: MIGRATESLOTS and related ones as in Valkey 9, SETSLOT as
+//! `redis-cli --cluster` uses it. Each slot moves as a whole, with all of its keys, while clients are served.
 
 use holdfast_cluster::change::Change;
 use holdfast_cluster::view::{Owner, View};
@@ -27,8 +27,8 @@ fn known_master(view: &View, word: &[u8]) -> CommandResult<NodeId> {
     }
 }
 
-/// CLUSTER MIGRATESLOTS SLOTSRANGE start end [start end …] NODE node-id [SLOTSRANGE … NODE …]: starts the moves and
-/// replies without waiting for their end.
+/// CLUSTER MIGRATESLOTS SLOTSRANGE start end [start end …] NODE node-id [SLOTSRANGE … NODE …]: starts the
+/// moves and replies without waiting for their end.
 pub fn migrate_slots(
     context: &mut NodeContext<'_, '_, '_>,
     handle: Handle,
@@ -79,8 +79,8 @@ fn shown(name: MoveName) -> String {
     name.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// CLUSTER MIGRATION IMPORT|STATUS|CANCEL, as in Redis 8.4: sent to the target, the master that is to own the slots. Redis repeats a failed
-/// import until it is cancelled; holdfast does not repeat it.
+/// CLUSTER MIGRATION IMPORT|STATUS|CANCEL, as in Redis 8.4: sent to the target, the master that is to own the
+/// slots. Redis repeats a failed import until it is cancelled; holdfast does not repeat it.
 pub fn migration(
     context: &mut NodeContext<'_, '_, '_>,
     handle: Handle,
@@ -218,8 +218,8 @@ fn show(one: &SlotMove, reply: &mut ReplyWriter<'_>) {
     reply.integer(0);
 }
 
-/// CLUSTER CANCELSLOTMIGRATIONS: ends all moves from and to this node, and replies when they have ended. A move whose slots belong to the
-/// other master by then was too far.
+/// CLUSTER CANCELSLOTMIGRATIONS: ends all moves from and to this node, and replies when they have ended. A
+/// move whose slots belong to the other master by then was too far.
 pub fn cancel_slot_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Handle) -> CommandResult<Next> {
     if handle.moves().iter().all(|one| one.stage.is_over()) {
         return Err(refused("ERR No migrations ongoing"));
@@ -277,7 +277,8 @@ pub fn set_slot(
     Ok(Next::Reply)
 }
 
-/// Makes `to` the owner of the slot with all of its keys, whichever node owns it now. The result comes when the move is complete.
+/// Makes `to` the owner of the slot with all of its keys, whichever node owns it now. The result comes when
+/// the move is complete.
 pub fn assign_or_move(handle: Handle, view: &View, slot: SlotId, to: NodeId) -> Answer {
     let slots = vec![SlotRange { first: slot, last: slot }];
     let route = match view.owner(slot) {

@@ -167,9 +167,10 @@ pub fn slots(view: &View, reply: &mut ReplyWriter<'_>, preferred: EndpointType) 
     }
 }
 
-/// CLUSTER SHARDS. `written_lsn` is that of this node; other nodes have told theirs by gossip. If acknowledgements wait for the
-/// in-sync set, a replica outside the set is shown as `loading`, which is Redis's word for a replica without its
-/// master's data. holdfast has no field of its own here, because some clients refuse unknown fields.
+/// CLUSTER SHARDS. `written_lsn` is that of this node; other nodes have told theirs by gossip. If
+/// acknowledgements wait for the in-sync set, a replica outside the set is shown as `loading`, which is
+/// Redis's word for a replica without its master's data. holdfast has no field of its own here, because some
+/// clients refuse unknown fields.
 pub fn shards(view: &View, reply: &mut ReplyWriter<'_>, written_lsn: Lsn, config: &Config) {
     reply.array(view.shards.len());
     for shard in &view.shards {

@@ -1,6 +1,6 @@
-//! Converts positions to scores of a sorted set, and back. A score has 52 bits, which alternate between the longitude and
-//! the latitude, the highest bits first. So the positions whose scores begin with the same bits fill one cell of a grid, and
-//! they are one range of the sorted set.
+//! Converts positions to scores of a sorted set, and back. A score has 52 bits, which alternate between the
+//! longitude and the latitude, the highest bits first. So the positions whose scores begin with the same bits
+//! fill one cell of a grid, and they are one range of the sorted set.
 
 use std::ops::Range;
 
@@ -40,7 +40,8 @@ impl GeoPosition {
         const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         const POLE: f64 = 90.0;
         let bits = Cell::within(self, POLE, SCORE_STEPS).bits();
-        // The bits are enough for ten letters, and two are left over. As in Redis, the last letter contains no information.
+        // The bits are enough for ten letters, and two are left over. As in Redis, the last letter contains
+        // no information.
         std::array::from_fn(|index| match index {
             0..10 => LETTERS[(bits >> (47 - 5 * index)) as usize % 32],
             _ => LETTERS[0],
@@ -48,7 +49,8 @@ impl GeoPosition {
     }
 }
 
-/// The bits of a score. ZADD can store scores that are not positions. They are read as Redis reads them on x86-64.
+/// The bits of a score. ZADD can store scores that are not positions. They are read as Redis reads them on
+/// x86-64.
 fn score_bits(score: f64) -> u64 {
     const TOO_LARGE: f64 = 18_446_744_073_709_551_616.0;
     match score {

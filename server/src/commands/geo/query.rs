@@ -1,4 +1,5 @@
-//! The arguments of GEOSEARCH, GEORADIUS and related commands. Wrong ones are refused with Redis's error texts, in Redis's order.
+//! The arguments of GEOSEARCH, GEORADIUS and related commands. Wrong ones are refused with Redis's error
+//! texts, in Redis's order.
 
 use holdfast_storage::types::SortedSet;
 
@@ -203,8 +204,8 @@ impl<'a> GeoQuery<'a> {
         Some(Shape { center, form, unit_m })
     }
 
-    /// Whether the farthest members come first. `None`: they come in the order in which they are found. When only some members are
-    /// wanted, these are the nearest, unless any will do.
+    /// Whether the farthest members come first. `None`: they come in the order in which they are found. When
+    /// only some members are wanted, these are the nearest, unless any will do.
     pub fn descending(&self) -> Option<bool> {
         self.descending.or((self.count.is_some() && !self.any).then_some(false))
     }

@@ -1,5 +1,5 @@
-//! Search for members within an area: GEOSEARCH GEOSEARCHSTORE, and their older forms GEORADIUS and GEORADIUSBYMEMBER. It reads only the
-//! ranges of scores that the area touches.
+//! Search for members within an area: GEOSEARCH GEOSEARCHSTORE, and their older forms GEORADIUS and
+//! GEORADIUSBYMEMBER. It reads only the ranges of scores that the area touches.
 
 use holdfast_storage::mutation::Bin;
 use holdfast_storage::types::{ScoreBound, SortedSet};
@@ -12,8 +12,8 @@ use crate::commands::context::{CommandResult, DataContext, TypedValues};
 use crate::commands::sorted_sets::replace;
 use crate::resp::ReplyWriter;
 
-/// GEOSEARCH key FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius unit|BYBOX width height unit [ASC|DESC]
-/// [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
+/// GEOSEARCH key FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius unit|BYBOX width height unit
+/// [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
 pub fn geosearch(context: &mut DataContext<'_, '_>) -> CommandResult {
     search(context, SearchVariant { around: Around::Options, may_store: false })
 }
@@ -23,7 +23,8 @@ pub fn geosearchstore(context: &mut DataContext<'_, '_>) -> CommandResult {
     search(context, SearchVariant { around: Around::Options, may_store: true })
 }
 
-/// GEORADIUS key longitude latitude radius unit [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC|DESC] [STORE key] [STOREDIST key]
+/// GEORADIUS key longitude latitude radius unit [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]]
+/// [ASC|DESC] [STORE key] [STOREDIST key]
 pub fn georadius(context: &mut DataContext<'_, '_>) -> CommandResult {
     search(context, SearchVariant { around: Around::Position, may_store: true })
 }

@@ -1,5 +1,6 @@
-//! The area of a search: which positions are in it, and which cells of the grid it touches. Distances are those on a sphere. Each formula
-//! has the same steps as in Redis, so that both servers find the same members and print the same digits.
+//! The area of a search: which positions are in it, and which cells of the grid it touches. Distances are
+//! those on a sphere. Each formula has the same steps as in Redis, so that both servers find the same members
+//! and print the same digits.
 
 use super::cell::{Cell, GeoPosition};
 
@@ -20,7 +21,8 @@ pub fn distance_m(from: GeoPosition, to: GeoPosition) -> f64 {
     let north = half_sine(from.latitude, to.latitude);
     let cosines = (from.latitude * DEGREE).cos() * (to.latitude * DEGREE).cos();
     let square = north * north + cosines * east * east;
-    // Rounding may make the square larger than 1. The distance must not exceed that between opposite points of the earth.
+    // Rounding may make the square larger than 1. The distance must not exceed that between opposite points
+    // of the earth.
     2.0 * EARTH_RADIUS_M * square.sqrt().min(1.0).asin()
 }
 

@@ -1,4 +1,5 @@
-//! Fields that have expired. They are deleted when a command changes them, or when a client watches their key.
+//! Fields that have expired. They are deleted when a command changes them, or when a client watches their
+//! key.
 
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::slots::LockedSlots;
@@ -13,7 +14,8 @@ pub fn has_expired_fields(data: &LockedSlots<'_>, key: &[u8]) -> bool {
     }
 }
 
-/// Deletes fields that have expired, a thousand at most. WATCH calls it, so that only fields that expire later count as a change.
+/// Deletes fields that have expired, a thousand at most. WATCH calls it, so that only fields that expire
+/// later count as a change.
 pub fn delete_some_expired_fields(data: &mut LockedSlots<'_>, key: &[u8]) {
     const AT_ONCE_MAX: usize = 1000;
     let now_ms = data.now_ms();
@@ -33,8 +35,8 @@ pub fn delete_expired_of<'f>(data: &mut LockedSlots<'_>, key: &[u8], fields: imp
         return;
     }
     if hash.at(now_ms).is_none() {
-        // The key no longer exists, because all of its fields have expired. The command creates a new one, which must
-        // not have the old one's expiry time.
+        // The key no longer exists, because all of its fields have expired. The command creates a new one,
+        // which must not have the old one's expiry time.
         data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
         return;
     }

@@ -1,4 +1,5 @@
-//! Hash fields that expire: HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HTTL HPTTL HEXPIRETIME HPEXPIRETIME HPERSIST HSETEX HGETEX, and HGETDEL.
+//! Hash fields that expire: HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HTTL HPTTL HEXPIRETIME HPEXPIRETIME
+//! HPERSIST HSETEX HGETEX, and HGETDEL.
 
 use std::collections::BTreeMap;
 
@@ -54,8 +55,8 @@ impl<'f> DistinctFields<'f> {
 
 type Words<'r, 'a> = &'r [&'a [u8]];
 
-/// Splits the arguments from `arguments[first]` on: what stands before `FIELDS numfields`, and the fields after
-/// it. A field takes `width` arguments.
+/// Splits the arguments from `arguments[first]` on: what stands before `FIELDS numfields`, and the fields
+/// after it. A field takes `width` arguments.
 fn around_fields<'r, 'a>(
     arguments: &'r [&'a [u8]],
     first: usize,
@@ -94,8 +95,8 @@ pub fn hpexpireat(context: &mut DataContext<'_, '_>) -> CommandResult {
     expire(context, "hpexpireat", 1, true)
 }
 
-/// Replies for each field: 2 when it is deleted at once, 1 when its expiry time is set, 0 when the condition forbids
-/// that, -2 when there is no such field.
+/// Replies for each field: 2 when it is deleted at once, 1 when its expiry time is set, 0 when the condition
+/// forbids that, -2 when there is no such field.
 fn expire(
     context: &mut DataContext<'_, '_>,
     command: &'static str,
@@ -172,7 +173,8 @@ fn reply_times(context: &mut DataContext<'_, '_>, show: impl Fn(u64, u64) -> u64
     Ok(())
 }
 
-/// HPERSIST key FIELDS numfields field [field …]: replies for each field 1, -1 when it had no expiry time, -2 when there is no such field.
+/// HPERSIST key FIELDS numfields field [field …]: replies for each field 1, -1 when it had no expiry time, -2
+/// when there is no such field.
 pub fn hpersist(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
@@ -246,8 +248,8 @@ pub fn hgetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// HSETEX key [NX|XX] [FNX|FXX] [EX seconds|PX milliseconds|EXAT time|PXAT time-ms|KEEPTTL] FIELDS numfields field value [field value …]:
-/// replies 1, or 0 when a condition forbids it
+/// HSETEX key [NX|XX] [FNX|FXX] [EX seconds|PX milliseconds|EXAT time|PXAT time-ms|KEEPTTL] FIELDS numfields
+/// field value [field value …]: replies 1, or 0 when a condition forbids it
 pub fn hsetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];

@@ -69,7 +69,8 @@ fn distinct(hash: LiveHash<'_>, size: SampleSize, rng: &mut fastrand::Rng, pairs
     }
 }
 
-/// Writes fields, or fields with their values, for the client's protocol: one array of both in RESP2, an array of pairs in RESP3.
+/// Writes fields, or fields with their values, for the client's protocol: one array of both in RESP2, an
+/// array of pairs in RESP3.
 struct Pairs<'r, 'w> {
     reply: &'r mut ReplyWriter<'w>,
     with_values: bool,

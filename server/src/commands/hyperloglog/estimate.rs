@@ -1,5 +1,5 @@
-//! Estimates a count from registers: Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (arXiv:1702.01284). Each
-//! step rounds as in Redis, so that both servers give the same number.
+//! Estimates a count from registers: Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog
+//! sketches" (arXiv:1702.01284). Each step rounds as in Redis, so that both servers give the same number.
 
 use super::registers::{REGISTERS, Registers};
 

@@ -1,5 +1,5 @@
-//! HyperLogLog: PFADD PFCOUNT PFMERGE PFDEBUG. It estimates the number of different elements, in 12 KB at most. The stored values are the
-//! same as Redis's, byte for byte, and so are the counts.
+//! HyperLogLog: PFADD PFCOUNT PFMERGE PFDEBUG. It estimates the number of different elements, in 12 KB at
+//! most. The stored values are the same as Redis's, byte for byte, and so are the counts.
 
 mod registers;
 mod hash;
@@ -44,8 +44,8 @@ pub fn pfadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// The ranges in which `after` differs from `before`, in steps of 32 bytes. Ranges with at most `gap` bytes between them are
-/// joined. `None` when `after` is shorter.
+/// The ranges in which `after` differs from `before`, in steps of 32 bytes. Ranges with at most `gap` bytes
+/// between them are joined. `None` when `after` is shorter.
 fn changed_ranges(before: &[u8], after: &[u8], gap: usize) -> Option<Vec<Range<usize>>> {
     const STEP: usize = 32;
     if after.len() < before.len() {

@@ -114,7 +114,8 @@ impl<'a> Sketch<'a> {
         self.raise(index, rank)
     }
 
-    /// Raises a register to this rank. Returns whether that has changed it: it may have a higher rank already.
+    /// Raises a register to this rank. Returns whether that has changed it: it may have a higher rank
+    /// already.
     pub fn raise(&mut self, index: usize, rank: u8) -> CommandResult<bool> {
         if !self.is_dense() {
             match self.raise_sparse(index, rank) {

@@ -80,7 +80,8 @@ pub enum Raised {
     Corrupted,
 }
 
-/// Raises a register to this rank, [`RANK_MAX`] at most. The runs begin at `start`, and `bytes` may grow to `bytes_max`.
+/// Raises a register to this rank, [`RANK_MAX`] at most. The runs begin at `start`, and `bytes` may grow to
+/// `bytes_max`.
 pub fn raise(bytes: &mut Vec<u8>, start: usize, (index, rank): (usize, u8), bytes_max: usize) -> Raised {
     let (mut offset, mut previous, mut first) = (start, start, 0);
     let run = loop {
@@ -106,7 +107,8 @@ pub fn raise(bytes: &mut Vec<u8>, start: usize, (index, rank): (usize, u8), byte
     Raised::Yes
 }
 
-/// Joins neighbouring runs of the same rank. Like Redis, it looks at five runs from `place` on, so that both servers store the same bytes.
+/// Joins neighbouring runs of the same rank. Like Redis, it looks at five runs from `place` on, so that both
+/// servers store the same bytes.
 fn join(bytes: &mut Vec<u8>, mut offset: usize) {
     for _ in 0..5 {
         let Some(run) = Run::at(bytes, offset) else { return };

@@ -1,4 +1,5 @@
-//! Compares HyperLogLogs with those of a real redis-server: they must have the same bytes and the same counts.
+//! Compares HyperLogLogs with those of a real redis-server: they must have the same bytes and the same
+//! counts.
 
 use crate::commands::testing::{CommandTester, Reply, compare_random, compare_script, templates};
 use crate::resp::Protocol;

@@ -1,5 +1,6 @@
-//! Commands that work on all slots: KEYS SCAN RANDOMKEY DBSIZE FLUSHALL FLUSHDB SWAPDB. FLUSHALL, FLUSHDB and SWAPDB hold all
-//! slots. The others hold none outside a transaction: each slot is locked only while it is read.
+//! Commands that work on all slots: KEYS SCAN RANDOMKEY DBSIZE FLUSHALL FLUSHDB SWAPDB. FLUSHALL, FLUSHDB and
+//! SWAPDB hold all slots. The others hold none outside a transaction: each slot is locked only while it is
+//! read.
 
 use holdfast_ids::{SLOT_COUNT, SlotId};
 use holdfast_storage::slots::LockedSlots;
@@ -88,7 +89,8 @@ pub fn keys(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Number of random attempts of RANDOMKEY. If each of them hits an expired key, it takes the first key that it finds.
+/// Number of random attempts of RANDOMKEY. If each of them hits an expired key, it takes the first key that
+/// it finds.
 const RANDOM_KEY_TRIES: usize = 10;
 
 /// RANDOMKEY
@@ -160,8 +162,8 @@ struct ScanPosition {
 impl ScanPosition {
     const SLOT_BITS: u32 = SLOT_COUNT.trailing_zeros();
 
-    /// The slot is in the lowest bits, so that a scan of few keys has short cursors. As in Redis, a cursor that no scan has
-    /// returned still leads to some position.
+    /// The slot is in the lowest bits, so that a scan of few keys has short cursors. As in Redis, a cursor
+    /// that no scan has returned still leads to some position.
     fn of_cursor(cursor: u64) -> Self {
         Self { slot: (cursor % u64::from(SLOT_COUNT)) as u16, inner: cursor >> Self::SLOT_BITS }
     }

@@ -1,4 +1,5 @@
-//! Exchanges values by DUMP and RESTORE with a real redis-server: each server reads what the other one has written.
+//! Exchanges values by DUMP and RESTORE with a real redis-server: each server reads what the other one has
+//! written.
 
 use crate::commands::testing::{CommandTester, Reply, compare_exchanged, compare_script, templates};
 use crate::resp::Protocol;
@@ -42,7 +43,8 @@ fn streams_are_exchanged_with_redis() {
         "XADD y1 1-1 f v",
     ];
     for seed in 0..10 {
-        // Only one round: the format of Redis 6.2 lacks some of a stream's counters. They are estimated when a payload is read.
+        // Only one round: the format of Redis 6.2 lacks some of a stream's counters. They are estimated when
+        // a payload is read.
         compare_exchanged(templates::STREAMS, DUMPS, seed, 1);
     }
 }

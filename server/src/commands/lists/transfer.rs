@@ -26,8 +26,8 @@ fn transfer_or_nothing(context: &mut DataContext<'_, '_>, from: ListEnd, to: Lis
     Ok(())
 }
 
-/// Moves an element from the list `arguments[1]` to the list `arguments[2]` and replies with it. Returns `false`, and
-/// writes no reply, when the source list is missing.
+/// Moves an element from the list `arguments[1]` to the list `arguments[2]` and replies with it. Returns
+/// `false`, and writes no reply, when the source list is missing.
 pub fn transfer(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
@@ -45,7 +45,8 @@ pub fn transfer(
     let element = element.expect("a list is never empty").to_vec();
     reply.bulk(&element);
     if source == destination && (list.len() == 1 || from == to) {
-        // The element stays where it is. Popping it would delete a list that has no other, and the key's expiry time with it.
+        // The element stays where it is. Popping it would delete a list that has no other, and the key's
+        // expiry time with it.
         return Ok(true);
     }
     data.mutate_all(&[

@@ -29,9 +29,9 @@ impl<'s> Members<'s> for &'s Set {
     }
 }
 
-/// The members of `first` that at least one of the `others` has, too. Each other set is compared with `first` by looking up the members of
-/// the smaller one in the larger one. So the time depends on the size of the other sets, not on their number: clients subtract hundreds of
-/// small sets from a large one.
+/// The members of `first` that at least one of the `others` has, too. Each other set is compared with `first`
+/// by looking up the members of the smaller one in the larger one. So the time depends on the size of the
+/// other sets, not on their number: clients subtract hundreds of small sets from a large one.
 pub fn in_others<'s, M: Members<'s>>(first: &M, others: &[M]) -> HashSet<Bin<'s>> {
     let mut found = HashSet::new();
     for other in others {

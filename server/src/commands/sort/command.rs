@@ -14,9 +14,11 @@ use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext};
 use crate::partitioned_set::is_directory;
 
-/// Most values that one command may return or store. Many elements times many GET options would take too long.
+/// Most values that one command may return or store. Many elements times many GET options would take too
+/// long.
 const VALUES_MAX: usize = 1 << 26;
-/// Most bytes of values found by GET that one command may store. GET may find the same large value for every element.
+/// Most bytes of values found by GET that one command may store. GET may find the same large value for every
+/// element.
 const STORED_BYTES_MAX: usize = 512 << 20;
 
 /// SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC|DESC] [ALPHA] [STORE destination]
@@ -99,8 +101,8 @@ fn wanted(data: &mut LockedSlots<'_>, key: &[u8], query: &mut SortQuery<'_>) -> 
     Ok(elements)
 }
 
-/// The positions of the elements to load: all if they must be sorted, otherwise those that remain after LIMIT. These are counted from
-/// the end at which the result begins.
+/// The positions of the elements to load: all if they must be sorted, otherwise those that remain after
+/// LIMIT. These are counted from the end at which the result begins.
 fn needed(query: &SortQuery<'_>, length: usize) -> Range<usize> {
     let range = query.range(length);
     match (query.is_sorted(), query.descending) {

@@ -10,7 +10,8 @@ use super::query::SortQuery;
 use crate::command_table::errors::CommandError;
 use crate::commands::context::CommandResult;
 
-/// Sorts the elements. Those with equal numbers are ordered by their bytes, those with equal texts keep their order.
+/// Sorts the elements. Those with equal numbers are ordered by their bytes, those with equal texts keep their
+/// order.
 ///
 /// # Errors
 /// When a weight is not a number.

@@ -1,5 +1,5 @@
-//! The patterns of BY and GET, such as `weight_*` and `user_*->name`. With an element in place of the star, a pattern names a key, and
-//! perhaps a field of the hash at that key.
+//! The patterns of BY and GET, such as `weight_*` and `user_*->name`. With an element in place of the star, a
+//! pattern names a key, and perhaps a field of the hash at that key.
 
 use std::borrow::Cow;
 
@@ -17,12 +17,14 @@ pub enum Pattern<'a> {
     Element,
     /// A pattern without a star. It names no key.
     Constant,
-    /// A pattern that names a key: `before`, the element, and `after`. With `field` it means that field of the hash at the key.
+    /// A pattern that names a key: `before`, the element, and `after`. With `field` it means that field of
+    /// the hash at the key.
     Key { before: &'a [u8], after: &'a [u8], field: Option<&'a [u8]> },
 }
 
 impl<'a> Pattern<'a> {
-    /// Parses a pattern. The name of a field follows the first arrow after the star. An arrow at the very end belongs to the key.
+    /// Parses a pattern. The name of a field follows the first arrow after the star. An arrow at the very end
+    /// belongs to the key.
     pub fn parse(text: &'a [u8]) -> Self {
         const ARROW: &[u8] = b"->";
         if text == b"#" {
@@ -47,7 +49,8 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// The value that the pattern finds for this element. The key's slot must be held already; see [`hold_slots`].
+    /// The value that the pattern finds for this element. The key's slot must be held already; see
+    /// [`hold_slots`].
     pub fn value<'d>(self, data: &'d LockedSlots<'_>, element: &'d [u8]) -> Option<Cow<'d, [u8]>> {
         if self == Self::Element {
             return Some(element.into());
@@ -63,13 +66,14 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// Whether the command may read keys that it names by patterns. It then locks their slots while it holds others. Meanwhile no other command
-/// may hold a slot and wait for another one, or both could wait for ever.
+/// Whether the command may read keys that it names by patterns. It then locks their slots while it holds
+/// others. Meanwhile no other command may hold a slot and wait for another one, or both could wait for ever.
 pub fn may_read_other_keys(arguments: Arguments<'_>) -> bool {
     arguments.iter().skip(2).any(|word| word.contains(&b'*'))
 }
 
-/// Locks the slots of the keys that the patterns name for these elements, so that none of the keys changes while they are read.
+/// Locks the slots of the keys that the patterns name for these elements, so that none of the keys changes
+/// while they are read.
 ///
 /// # Panics
 /// When the command's first slots were not locked with `Slots::lock_for_script`; see [`may_read_other_keys`].

@@ -36,7 +36,8 @@ pub struct AddOptions {
 }
 
 impl AddOptions {
-    /// Parses the words in front of the first score. Returns their number. As in Redis, ZINCRBY is parsed in the same way.
+    /// Parses the words in front of the first score. Returns their number. As in Redis, ZINCRBY is parsed in
+    /// the same way.
     pub fn parse(&mut self, words: &[&[u8]]) -> usize {
         for (index, word) in words.iter().enumerate() {
             // In most requests the first word is already the first score.

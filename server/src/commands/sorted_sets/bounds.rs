@@ -1,4 +1,5 @@
-//! Reads ranges of scores and of members, as Redis's commands write them: `1`, `(1`, `+inf`; `[a`, `(a`, `-`, `+`.
+//! Reads ranges of scores and of members, as Redis's commands write them: `1`, `(1`, `+inf`; `[a`, `(a`, `-`,
+//! `+`.
 
 use std::ops::Range;
 

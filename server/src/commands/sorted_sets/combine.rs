@@ -262,7 +262,8 @@ impl<'s> CombineQuery<'s> {
         Ok(query)
     }
 
-    /// Reads a key once, or twice, however often it is named. Only the last digit of a sum may change by that.
+    /// Reads a key once, or twice, however often it is named. Only the last digit of a sum may change by
+    /// that.
     fn join_repeated(&mut self, keys: &[&[u8]]) {
         let mut places = HashMap::new();
         // Each source with the highest weight that it is named with, and for a sum with that of all together.
@@ -302,7 +303,8 @@ impl<'s> CombineQuery<'s> {
         entries
     }
 
-    /// The sources, smallest first. That needs the fewest lookups, and it is the order in which Redis adds scores.
+    /// The sources, smallest first. That needs the fewest lookups, and it is the order in which Redis adds
+    /// scores.
     fn by_length(&self) -> Vec<Source<'s>> {
         let mut sources = self.sources.clone();
         sources.sort_by_key(Source::len);

@@ -1,6 +1,7 @@
-//! HF.PART COUNT, FIRST and MARKS: what nodes ask about several parts of a partitioned sorted set at once. A master reads all the parts that it
-//! has as if they were one sorted set, so its answer is no longer than one about a single part. Members are counted and listed in the order of
-//! reading: ascending (UP) or descending (DOWN).
+//! HF.PART COUNT, FIRST and MARKS: what nodes ask about several parts of a partitioned sorted set at once. A
+//! master reads all the parts that it has as if they were one sorted set, so its answer is no longer than one
+//! about a single part. Members are counted and listed in the order of reading: ascending (UP) or descending
+//! (DOWN).
 
 use std::ops::Range;
 
@@ -14,24 +15,26 @@ use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, TypedValues};
 use crate::resp::{Arguments, ReplyWriter};
 
-/// The most members that are read from several parts at once. The slots of all these parts are locked meanwhile.
+/// The most members that are read from several parts at once. The slots of all these parts are locked
+/// meanwhile.
 pub const READ_TOGETHER_MAX: usize = 2000;
 /// A list of members ends when it has this many bytes.
 const LIST_BYTES_MAX: usize = 1 << 20;
-/// Number of marks in an answer. A mark is a member with its rank: it shows where the members of a master are. More marks give a better
-/// estimate, but each is looked up in every part.
+/// Number of marks in an answer. A mark is a member with its rank: it shows where the members of a master
+/// are. More marks give a better estimate, but each is looked up in every part.
 const MARKS: usize = 6;
 
-/// How many members `parts` of the set's `all_parts` parts have to show, so that they nearly always include their share of the first `wanted`
-/// members of the whole set: the expected share, and four standard deviations more.
+/// How many members `parts` of the set's `all_parts` parts have to show, so that they nearly always include
+/// their share of the first `wanted` members of the whole set: the expected share, and four standard
+/// deviations more.
 pub fn window_size(wanted: usize, parts: usize, all_parts: usize) -> usize {
     let part = parts as f64 / all_parts.max(1) as f64;
     let share = wanted as f64 * part;
     (share + 4.0 * (share * (1.0 - part).max(0.0)).sqrt()).ceil() as usize + 2
 }
 
-/// The indexes at which marks are taken, counted from the beginning of a part's section. The wanted place is at about `share`; the marks cover
-/// the range in which chance may have put it.
+/// The indexes at which marks are taken, counted from the beginning of a part's section. The wanted place is
+/// at about `share`; the marks cover the range in which chance may have put it.
 pub fn mark_indexes(share: usize, marks: usize) -> impl Iterator<Item = usize> {
     const DEVIATIONS: f64 = 6.0;
     let distance = DEVIATIONS / marks as f64 * (share as f64).sqrt();
@@ -42,11 +45,12 @@ pub fn mark_indexes(share: usize, marks: usize) -> impl Iterator<Item = usize> {
 /// Answers a request about several parts. Returns `false` if it is another request.
 ///
 /// * COUNT low high key [key …]: how many members are between two places.
-/// * FIRST low high UP|DOWN wanted parts key [key …]: the first members between two places. The list is long enough that the lists of all
-///   masters together nearly always have the first `wanted` members of the whole set, which has `parts` parts. Replies with the number of
-///   members before the first place, the number of members between the places, and the list.
-/// * MARKS low high UP|DOWN share key [key …]: some members near the place before which each part has `share` members. Replies as FIRST, and
-///   then with the number of members before each member of the list.
+/// * FIRST low high UP|DOWN wanted parts key [key …]: the first members between two places. The list is long
+///   enough that the lists of all masters together nearly always have the first `wanted` members of the whole
+///   set, which has `parts` parts. Replies with the number of members before the first place, the number of
+///   members between the places, and the list.
+/// * MARKS low high UP|DOWN share key [key …]: some members near the place before which each part has `share`
+///   members. Replies as FIRST, and then with the number of members before each member of the list.
 ///
 /// # Errors
 /// When an argument cannot be read, or a key has a value of another type.
@@ -91,7 +95,8 @@ struct Sections<'s> {
 }
 
 impl<'s> Sections<'s> {
-    /// Finds the members between these places in the parts with these keys. A part without members has no key.
+    /// Finds the members between these places in the parts with these keys. A part without members has no
+    /// key.
     fn new(
         data: &'s LockedSlots<'_>,
         keys: &[&[u8]],
@@ -110,7 +115,8 @@ impl<'s> Sections<'s> {
         Ok(Self { sections, down })
     }
 
-    /// Writes the reply of FIRST or MARKS: the two counts, a list of members, and a number for each of them (none for FIRST).
+    /// Writes the reply of FIRST or MARKS: the two counts, a list of members, and a number for each of them
+    /// (none for FIRST).
     fn show(&self, reply: &mut ReplyWriter<'_>, list: &[u8], numbers: &[usize]) {
         reply.array(3 + numbers.len());
         reply.count(self.outside());
@@ -133,7 +139,8 @@ impl<'s> Sections<'s> {
         self.sections.iter().map(|section| section.ranks.len()).sum()
     }
 
-    /// A list of the first `limit` members, in the order of reading. It ends earlier when it becomes too long.
+    /// A list of the first `limit` members, in the order of reading. It ends earlier when it becomes too
+    /// long.
     fn first(&self, limit: usize) -> Vec<u8> {
         let (mut list, mut left) = (Vec::new(), limit.min(READ_TOGETHER_MAX));
         let show = |member: Scored<'_>| {
@@ -149,8 +156,8 @@ impl<'s> Sections<'s> {
         list
     }
 
-    /// Some members near the place before which each part has `share` members of its section, in the order of reading. Each comes with the
-    /// number of members of these parts before it.
+    /// Some members near the place before which each part has `share` members of its section, in the order of
+    /// reading. Each comes with the number of members of these parts before it.
     fn marks(&self, share: usize) -> Vec<(Scored<'s>, usize)> {
         // Twice as many as are used, because those in the middle give the better estimate.
         let of_each = (2 * MARKS).div_ceil(self.sections.len().max(1));

@@ -1,5 +1,5 @@
-//! HF.PART: the command with which nodes ask each other about the parts of partitioned sorted sets, where no ordinary command fits.
-//! `partitioned_set.rs` has the names of the keys.
+//! HF.PART: the command with which nodes ask each other about the parts of partitioned sorted sets, where no
+//! ordinary command fits. `partitioned_set.rs` has the names of the keys.
 
 use std::collections::BTreeSet;
 
@@ -77,8 +77,9 @@ fn count(word: &[u8]) -> CommandResult<usize> {
     usize::try_from(integer(word)?).map_err(|_| CommandError::OutOfRange)
 }
 
-/// RANGE key low high UP|DOWN skip limit: the members between two places, in the order of reading. Replies with the number of members before the
-/// first place, the number of members between the places, and some of the latter with their scores.
+/// RANGE key low high UP|DOWN skip limit: the members between two places, in the order of reading. Replies
+/// with the number of members before the first place, the number of members between the places, and some of
+/// the latter with their scores.
 fn range(
     set: Option<&SortedSet>,
     reply: &mut ReplyWriter<'_>,
@@ -120,7 +121,8 @@ fn ranks(set: Option<&SortedSet>, reply: &mut ReplyWriter<'_>, places: &[&[u8]])
     Ok(())
 }
 
-/// NTH key rank [rank …]: the members with these ranks and their scores. Ranks that do not exist are left out.
+/// NTH key rank [rank …]: the members with these ranks and their scores. Ranks that do not exist are left
+/// out.
 fn nth(set: Option<&SortedSet>, reply: &mut ReplyWriter<'_>, ranks: &[&[u8]]) -> CommandResult {
     let ranks = ranks.iter().map(|rank| count(rank)).collect::<CommandResult<Vec<_>>>()?;
     let found: Vec<_> = ranks.into_iter().filter_map(|rank| set?.nth(rank)).collect();
@@ -132,7 +134,8 @@ fn nth(set: Option<&SortedSet>, reply: &mut ReplyWriter<'_>, ranks: &[&[u8]]) ->
     Ok(())
 }
 
-/// TAKE key member score [member score …]: removes the members that still have these scores. Replies with 1 or 0 for each.
+/// TAKE key member score [member score …]: removes the members that still have these scores. Replies with 1
+/// or 0 for each.
 fn take(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
@@ -156,7 +159,8 @@ fn take(
     Ok(())
 }
 
-/// CREATE key database directory: gives a key of clients this directory, if the key does not exist. It may be repeated.
+/// CREATE key database directory: gives a key of clients this directory, if the key does not exist. It may be
+/// repeated.
 fn create(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
@@ -216,9 +220,10 @@ fn find(
     Ok(())
 }
 
-/// ENDED key [key …]: each key stands for a set that began in this slot. Replies for each with 1 if no key of clients names that set any more,
-/// else with 0; with a list if there are several. The reply is sent only when no failover can take this back. After a 1 no key can name the set
-/// again until the key that stands for it is deleted, which is done last (see `create`).
+/// ENDED key [key …]: each key stands for a set that began in this slot. Replies for each with 1 if no key of
+/// clients names that set any more, else with 0; with a list if there are several. The reply is sent only
+/// when no failover can take this back. After a 1 no key can name the set again until the key that stands for
+/// it is deleted, which is done last (see `create`).
 fn ended(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
@@ -233,7 +238,8 @@ fn ended(
     Ok(())
 }
 
-/// FORGET key [key …]: deletes those of these keys of a slot for whose sets ENDED replies with 1. A late request leaves a set that has come back.
+/// FORGET key [key …]: deletes those of these keys of a slot for whose sets ENDED replies with 1. A late
+/// request leaves a set that has come back.
 fn forget(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
@@ -255,7 +261,8 @@ fn have_ended(data: &mut LockedSlots<'_>, keys: &[&[u8]], databases: Databases) 
     Ok(ids.iter().map(|id| !named.contains(id)).collect())
 }
 
-/// Those of these sets that a key of clients in this slot names. All of them are found in one search through the slot.
+/// Those of these sets that a key of clients in this slot names. All of them are found in one search through
+/// the slot.
 fn named_among(
     data: &mut LockedSlots<'_>,
     slot: SlotId,
@@ -271,7 +278,8 @@ fn named_among(
     named
 }
 
-/// Refuses a command for a part that is not open: its set was deleted, was never complete, or has lost a shard. `key` is the command's key.
+/// Refuses a command for a part that is not open: its set was deleted, was never complete, or has lost a
+/// shard. `key` is the command's key.
 ///
 /// # Errors
 /// A text for clients, because they see it.

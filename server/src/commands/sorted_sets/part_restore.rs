@@ -1,5 +1,6 @@
-//! Brings parts of partitioned sorted sets from a backup to a cluster. `holdfast import` reads the backup, which runs as a node without a
-//! cluster, by HF.ZPARTS. HF.PART FILL gives a part of the cluster its members back.
+//! Brings parts of partitioned sorted sets from a backup to a cluster. `holdfast import` reads the backup,
+//! which runs as a node without a cluster, by HF.ZPARTS. HF.PART FILL gives a part of the cluster its members
+//! back.
 
 use std::collections::BTreeMap;
 
@@ -44,9 +45,9 @@ pub fn zparts(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
 }
 
-/// LIST cursor: the sets whose own key (not an alias) is on this node, and the open parts that the node has. Replies with three elements: the
-/// next cursor, 0 at the end; for each set the number of its database, its key, and its directory; for each part its key and its number of
-/// members.
+/// LIST cursor: the sets whose own key (not an alias) is on this node, and the open parts that the node has.
+/// Replies with three elements: the next cursor, 0 at the end; for each set the number of its database, its
+/// key, and its directory; for each part its key and its number of members.
 fn list(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
@@ -103,7 +104,8 @@ fn list(
     Ok(())
 }
 
-/// READ part rank count: members of a part from this rank on. Each follows its score, as HF.PART FILL takes them.
+/// READ part rank count: members of a part from this rank on. Each follows its score, as HF.PART FILL takes
+/// them.
 fn read(data: &mut LockedSlots<'_>, reply: &mut ReplyWriter<'_>, part: &[u8], (rank, count): (usize, usize)) {
     let selected = data.database();
     data.select(DatabaseId::PARTS);
@@ -121,11 +123,11 @@ fn read(data: &mut LockedSlots<'_>, reply: &mut ReplyWriter<'_>, part: &[u8], (r
     data.select(selected);
 }
 
-/// HF.PART FILL open-key step: gives a part its members back. `open_key` is the key that says that the part may be used. Commands of clients
-/// are refused until the last step.
+/// HF.PART FILL open-key step: gives a part its members back. `open_key` is the key that says that the part
+/// may be used. Commands of clients are refused until the last step.
 ///
-/// * `BEGIN [REPLACE]`: removes what an interrupted import has left. Without REPLACE, which only older nodes send, a part that is in use stays as it
-///   is.
+/// * `BEGIN [REPLACE]`: removes what an interrupted import has left. Without REPLACE, which only older nodes
+///   send, a part that is in use stays as it is.
 /// * `ADD score member [score member …]`
 /// * `OPEN count`: lets the part be used, if it has this many members.
 pub fn fill(
@@ -182,9 +184,10 @@ pub fn fill(
     Ok(())
 }
 
-/// HF.PART CLOSE open-key opening: removes a part's members and the key that says that it may be used, if that key has this number, or does not exist
-/// and the number is 0. Replies with 1 or 0. The node that asks may send this again when a connection breaks. If the first request runs then, too,
-/// perhaps much later, it takes nothing from a part that has come back from a backup.
+/// HF.PART CLOSE open-key opening: removes a part's members and the key that says that it may be used, if
+/// that key has this number, or does not exist and the number is 0. Replies with 1 or 0. The node that asks
+/// may send this again when a connection breaks. If the first request runs then, too, perhaps much later, it
+/// takes nothing from a part that has come back from a backup.
 pub fn close(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,

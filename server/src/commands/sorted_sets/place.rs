@@ -1,5 +1,5 @@
-//! FORMAT: a place between the members of a sorted set, as nodes write it when they ask each other for a part of a partitioned one. It is one
-//! argument of HF.PART.
+//! FORMAT: a place between the members of a sorted set, as nodes write it when they ask each other for a part
+//! of a partitioned one. It is one argument of HF.PART.
 //!
 //! ```text
 //! "-"                     before all members
@@ -38,7 +38,8 @@ pub fn score_to_bytes(score: f64) -> [u8; 8] {
     score.to_bits().to_be_bytes()
 }
 
-/// Reads a score from the front of `bytes`, and returns it with the rest. `None` if there are too few bytes, or if it is not a number.
+/// Reads a score from the front of `bytes`, and returns it with the rest. `None` if there are too few bytes,
+/// or if it is not a number.
 pub fn split_score(bytes: &[u8]) -> Option<(f64, &[u8])> {
     let (score, rest) = bytes.split_first_chunk()?;
     let score = f64::from_bits(u64::from_be_bytes(*score));

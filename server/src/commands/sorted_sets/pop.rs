@@ -1,4 +1,5 @@
-//! Commands that remove the lowest or highest members: ZPOPMIN ZPOPMAX ZMPOP, and the blocking BZPOPMIN BZPOPMAX BZMPOP.
+//! Commands that remove the lowest or highest members: ZPOPMIN ZPOPMAX ZMPOP, and the blocking BZPOPMIN
+//! BZPOPMAX BZMPOP.
 
 use holdfast_storage::slots::LockedSlots;
 

@@ -60,7 +60,8 @@ pub fn zrangestore(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// The score as it is stored. A zero loses its sign, as in Redis's small sorted sets (but not in its large ones).
+/// The score as it is stored. A zero loses its sign, as in Redis's small sorted sets (but not in its large
+/// ones).
 pub fn stored(score: f64) -> f64 {
     score + 0.0
 }

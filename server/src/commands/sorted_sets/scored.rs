@@ -1,5 +1,6 @@
-//! FORMAT: members with their scores in one string. A master answers with such a list when another node asks for several parts of a partitioned
-//! sorted set at once (`joint_parts.rs`). The subcommand of HF.PART stands for the version.
+//! FORMAT: members with their scores in one string. A master answers with such a list when another node asks
+//! for several parts of a partitioned sorted set at once (`joint_parts.rs`). The subcommand of HF.PART stands
+//! for the version.
 //!
 //! ```text
 //! score | length | member | score | length | member …

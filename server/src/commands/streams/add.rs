@@ -103,7 +103,8 @@ impl TrimArguments {
         if limit.is_some() && !is_approximate {
             return Err(text(NOT_APPROXIMATE));
         }
-        // Approximate trimming stops after this many entries, so that no command takes long. The next entry continues it.
+        // Approximate trimming stops after this many entries, so that no command takes long. The next entry
+        // continues it.
         let usual = match STREAM_NODE_MAX_ENTRIES.get() as u64 {
             0 => 10_000,
             entries => (100 * entries).min(1_000_000),
@@ -114,7 +115,8 @@ impl TrimArguments {
     }
 }
 
-/// XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value …]
+/// XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value
+/// [field value …]
 pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let TrimArguments { trim, must_exist, id_at } = TrimArguments::parse(arguments, true)?;

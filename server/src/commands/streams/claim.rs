@@ -67,7 +67,8 @@ fn show(reply: &mut ReplyWriter<'_>, stream: &Stream, id: StreamId, only_ids: bo
     }
 }
 
-/// XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-ms] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]
+/// XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-ms] [RETRYCOUNT count] [FORCE]
+/// [JUSTID] [LASTID id]
 pub fn xclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (key, name, consumer, now_ms) = (arguments[1], arguments[2], arguments[3], data.now_ms());
@@ -100,7 +101,8 @@ pub fn xclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
             return Err(CommandError::Text(format!("ERR Unrecognized XCLAIM option '{option}'").into()));
         }
     }
-    // As in Redis, a time that is negative or in the future is replaced by the current time, because clients use clocks of their own.
+    // As in Redis, a time that is negative or in the future is replaced by the current time, because clients
+    // use clocks of their own.
     let at_ms = at_ms.and_then(|ms| u64::try_from(ms).ok()).filter(|ms| *ms <= now_ms).unwrap_or(now_ms);
     let (stream, group) = group_of(data, key, name)?;
     let moves_on = (last_id > group.last_id()).then(|| group.entries_read());

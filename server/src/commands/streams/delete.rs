@@ -1,5 +1,5 @@
-//! Deletes entries, and takes into account the consumer groups that still refer to them: XDELEX and XACKDEL, and trimming with the
-//! same options.
+//! Deletes entries, and takes into account the consumer groups that still refer to them: XDELEX and XACKDEL,
+//! and trimming with the same options.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,8 @@ use crate::command_table::arguments::{at_least, is};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
 
-/// What happens to the groups' references to an entry that is deleted. A group refers to the entries that are pending in it.
+/// What happens to the groups' references to an entry that is deleted. A group refers to the entries that are
+/// pending in it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum References {
     /// KEEPREF: they stay.
@@ -36,7 +37,8 @@ impl References {
     }
 }
 
-/// How many entries ACKED examines in one command, from the first one on that a group still refers to. The next command goes on.
+/// How many entries ACKED examines in one command, from the first one on that a group still refers to. The
+/// next command goes on.
 const EXAMINED_MAX: usize = 10_000;
 
 const DELETED: i64 = 1;
@@ -165,8 +167,9 @@ pub(super) fn trim(
     Ok(removed)
 }
 
-/// The entries from this one on that all groups have read and acknowledged. Examines at most `examined` entries, and none that a group has
-/// not read: a group may be far behind, and every XADD with ACKED calls this.
+/// The entries from this one on that all groups have read and acknowledged. Examines at most `examined`
+/// entries, and none that a group has not read: a group may be far behind, and every XADD with ACKED calls
+/// this.
 fn acknowledged_from(stream: &Stream, first: StreamId, examined: usize) -> Vec<StreamId> {
     let read = stream.range(first, last_read_by_all(stream)).take(examined);
     let mut ids: BTreeSet<StreamId> = read.map(|entry| entry.id).collect();
@@ -176,7 +179,8 @@ fn acknowledged_from(stream: &Stream, first: StreamId, examined: usize) -> Vec<S
     ids.into_iter().collect()
 }
 
-/// The first entry that a group has not read, or has read and not acknowledged. `None` when there is no group.
+/// The first entry that a group has not read, or has read and not acknowledged. `None` when there is no
+/// group.
 fn first_reference(stream: &Stream) -> Option<StreamId> {
     let references = stream.groups().flat_map(|(_, group)| {
         let pending = group.pending_from(StreamId::MIN).next().map(|pending| pending.id);
@@ -185,8 +189,9 @@ fn first_reference(stream: &Stream) -> Option<StreamId> {
     references.min()
 }
 
-/// For each group, the pending entries that were at the stream's beginning and are removed. Also those that were deleted before: Redis 8.2 keeps
-/// references to them when it trims, which its developers call a bug (<https://github.com/redis/redis/pull/15581>).
+/// For each group, the pending entries that were at the stream's beginning and are removed. Also those that
+/// were deleted before: Redis 8.2 keeps references to them when it trims, which its developers call a bug
+/// (<https://github.com/redis/redis/pull/15581>).
 fn pending_before_first_entry(stream: &Stream) -> PendingIds {
     let first = if stream.is_empty() { StreamId::MAX } else { stream.first_entry_id() };
     let groups = stream.groups().map(|(name, group)| {
@@ -196,8 +201,8 @@ fn pending_before_first_entry(stream: &Stream) -> PendingIds {
     groups.filter(|(_, ids)| !ids.is_empty()).collect()
 }
 
-/// XDELEX key [KEEPREF|DELREF|ACKED] IDS numids id [id …]: replies for each entry 1 when it is deleted, 2 when a group still
-/// refers to it, -1 when it does not exist.
+/// XDELEX key [KEEPREF|DELREF|ACKED] IDS numids id [id …]: replies for each entry 1 when it is deleted, 2
+/// when a group still refers to it, -1 when it does not exist.
 pub fn xdelex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (references, ids) = parse(&arguments[2..])?;
@@ -214,8 +219,9 @@ pub fn xdelex(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// XACKDEL key group [KEEPREF|DELREF|ACKED] IDS numids id [id …]: replies for each entry 1 when it is acknowledged and deleted, 2 when it
-/// is acknowledged but another group still refers to it, -1 when it is not pending in this group.
+/// XACKDEL key group [KEEPREF|DELREF|ACKED] IDS numids id [id …]: replies for each entry 1 when it is
+/// acknowledged and deleted, 2 when it is acknowledged but another group still refers to it, -1 when it is
+/// not pending in this group.
 pub fn xackdel(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (key, name) = (arguments[1], arguments[2]);

@@ -9,8 +9,8 @@ use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
 use crate::commands::help;
 
-/// Longest name of a group or a consumer in bytes. Each log record about them contains the names, so a longer name
-/// would cost a multiple of its length.
+/// Longest name of a group or a consumer in bytes. Each log record about them contains the names, so a longer
+/// name would cost a multiple of its length.
 const NAME_BYTES_MAX: usize = 64 << 10;
 
 /// Checks the length of names of groups and consumers.

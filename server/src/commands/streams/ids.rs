@@ -42,7 +42,8 @@ pub fn id(text: &[u8], missing_seq: u64) -> CommandResult<StreamId> {
     Ok(StreamId { ms, seq })
 }
 
-/// Reads the ID of a new entry: `ms-seq`, `ms`, or `ms-*`. For `ms-*` the sequence number is `None`, and the caller chooses it.
+/// Reads the ID of a new entry: `ms-seq`, `ms`, or `ms-*`. For `ms-*` the sequence number is `None`, and the
+/// caller chooses it.
 ///
 /// # Errors
 /// When the text is not an ID.

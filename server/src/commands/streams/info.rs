@@ -88,7 +88,8 @@ fn head(reply: &mut ReplyWriter<'_>, stream: &Stream, fields: usize) {
     let counters = stream.counters();
     reply.map(fields);
     field(reply, "length", stream.len());
-    // Redis keeps a stream's nodes in a radix tree. holdfast has no such tree, and shows the numbers that it would have.
+    // Redis keeps a stream's nodes in a radix tree. holdfast has no such tree, and shows the numbers that it
+    // would have.
     field(reply, "radix-tree-keys", stream.node_count());
     field(reply, "radix-tree-nodes", stream.node_count() + 1);
     reply.bulk(b"last-generated-id");

@@ -1,4 +1,5 @@
-//! Commands that work on entries by their IDs: XLEN XRANGE XREVRANGE XDEL; and XSETID, which sets the stream's last ID.
+//! Commands that work on entries by their IDs: XLEN XRANGE XREVRANGE XDEL; and XSETID, which sets the
+//! stream's last ID.
 
 use holdfast_storage::mutation::Mutation;
 use holdfast_storage::types::stream::{Counters, StreamId};

@@ -148,7 +148,8 @@ fn read_from(
     }
 }
 
-/// When a client begins to wait, replaces `$` by the stream's last ID at that moment, so that the client gets every entry after it.
+/// When a client begins to wait, replaces `$` by the stream's last ID at that moment, so that the client gets
+/// every entry after it.
 fn fix_arguments(data: &LockedSlots<'_>, arguments: &mut [Box<[u8]>]) {
     let words: Vec<&[u8]> = arguments.iter().map(|word| &**word).collect();
     let Ok(Request { keys, .. }) = Request::parse(&words, false) else { return };
@@ -272,7 +273,8 @@ fn read_new(
     Ok(true)
 }
 
-/// Creates the consumer if this is its first command, even if there is no entry for it. Notes that it was seen.
+/// Creates the consumer if this is its first command, even if there is no entry for it. Notes that it was
+/// seen.
 pub fn create_consumer(
     data: &mut LockedSlots<'_>,
     key: &[u8],

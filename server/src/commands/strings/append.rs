@@ -7,7 +7,8 @@ use crate::command_table::arguments::integer;
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
 
-/// Longest string in bytes that a command may produce by changing a part of it; Redis's default for `proto-max-bulk-len`.
+/// Longest string in bytes that a command may produce by changing a part of it; Redis's default for
+/// `proto-max-bulk-len`.
 pub const STRING_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
 /// APPEND key value

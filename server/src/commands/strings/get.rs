@@ -48,8 +48,8 @@ pub fn getrange(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// The bytes from `start` to `end`, both included. Negative positions count from the string's end. As in Redis, an `end`
-/// before the string means its first byte.
+/// The bytes from `start` to `end`, both included. Negative positions count from the string's end. As in
+/// Redis, an `end` before the string means its first byte.
 fn range(bytes: &[u8], start: i64, end: i64) -> &[u8] {
     if start < 0 && end < 0 && start > end {
         return b"";

@@ -135,7 +135,8 @@ impl Table {
         self.cells.last().map_or(0, |&length| length as usize)
     }
 
-    /// The parts of one longest common subsequence, the last part first. As in Redis, it is found from the strings' ends.
+    /// The parts of one longest common subsequence, the last part first. As in Redis, it is found from the
+    /// strings' ends.
     fn ranges(&self, a: &[u8], b: &[u8]) -> Vec<Range> {
         let mut ranges: Vec<Range> = Vec::new();
         let (mut i, mut j) = (self.height - 1, self.width - 1);

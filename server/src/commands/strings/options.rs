@@ -73,7 +73,8 @@ pub enum ValueCondition<'a> {
 }
 
 impl<'a> ValueCondition<'a> {
-    /// Parses a condition: `word`, and the next one of `rest`. `None` when `word` is not a condition, or nothing follows.
+    /// Parses a condition: `word`, and the next one of `rest`. `None` when `word` is not a condition, or
+    /// nothing follows.
     ///
     /// # Errors
     /// When a digest is not valid.
@@ -145,7 +146,8 @@ impl<'a> SetOptions<'a> {
     /// Parses the words after the key and the value.
     ///
     /// # Errors
-    /// A syntax error for a word that the command does not accept, for words that exclude each other, and for a time without a number.
+    /// A syntax error for a word that the command does not accept, for words that exclude each other, and for
+    /// a time without a number.
     pub fn parse(words: &[&'a [u8]], allowed: AllowedOptions) -> CommandResult<Self> {
         let mut options = Self::default();
         let mut words = words.iter().copied();
@@ -157,8 +159,8 @@ impl<'a> SetOptions<'a> {
         Ok(options)
     }
 
-    /// Parses one option, with its value from `rest`. Returns `false` when it is not an option of the command,
-    /// or when an earlier one excludes it.
+    /// Parses one option, with its value from `rest`. Returns `false` when it is not an option of the
+    /// command, or when an earlier one excludes it.
     ///
     /// # Errors
     /// When the option's value is not valid.

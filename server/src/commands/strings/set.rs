@@ -1,5 +1,6 @@
-//! Commands that store whole strings: SET SETNX SETEX PSETEX GETSET MSET MSETNX MSETEX. Also DELEX and DELIFEQ, which delete a key if it
-//! has the expected value, and DIGEST, which gives the digest for such a condition.
+//! Commands that store whole strings: SET SETNX SETEX PSETEX GETSET MSET MSETNX MSETEX. Also DELEX and
+//! DELIFEQ, which delete a key if it has the expected value, and DIGEST, which gives the digest for such a
+//! condition.
 
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
 use holdfast_storage::slots::LockedSlots;
@@ -10,7 +11,8 @@ use crate::command_table::arguments::at_least;
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
 
-/// SET key value [NX|XX|IFEQ value|IFNE value|IFDEQ digest|IFDNE digest] [GET] [EX seconds|PX milliseconds|EXAT time|PXAT time-ms|KEEPTTL]
+/// SET key value [NX|XX|IFEQ value|IFNE value|IFDEQ digest|IFDNE digest] [GET] [EX seconds|PX
+/// milliseconds|EXAT time|PXAT time-ms|KEEPTTL]
 pub fn set(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (key, value) = (arguments[1], arguments[2]);
@@ -51,7 +53,8 @@ fn expiry_after(
     })
 }
 
-/// Sets the key. If the expiry time has already passed, deletes the key, so that no replica has to decide that.
+/// Sets the key. If the expiry time has already passed, deletes the key, so that no replica has to decide
+/// that.
 fn store(data: &mut LockedSlots<'_>, key: &[u8], value: &[u8], expiry: Expiry) {
     match expiry {
         Expiry::At(at_ms) if at_ms <= data.now_ms() => {

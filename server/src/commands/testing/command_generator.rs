@@ -27,8 +27,8 @@ pub struct CommandGenerator {
     keys: usize,
     /// Time in the ID of the newest stream entry.
     newest_entry: u64,
-    /// The last time to live in seconds. It is never used twice: with equal times, GT and LT would depend on the few
-    /// milliseconds by which the two servers differ.
+    /// The last time to live in seconds. It is never used twice: with equal times, GT and LT would depend on
+    /// the few milliseconds by which the two servers differ.
     time_to_live: u64,
 }
 
@@ -61,9 +61,9 @@ impl CommandGenerator {
                 skipping = false;
             }
         }
-        // No mistakes are put into commands from templates with these words. The replies could not be compared: random
-        // choices, cursors that no scan has returned, sets that are not sorted, and options that Redis 7.0 does not have. A
-        // blocking command could wait for ever.
+        // No mistakes are put into commands from templates with these words. The replies could not be
+        // compared: random choices, cursors that no scan has returned, sets that are not sorted, and options
+        // that Redis 7.0 does not have. A blocking command could wait for ever.
         const ALWAYS_VALID: [&str; 8] =
             ["RAND", "SPOP", "SCAN", "ZRANK", "ZREVRANK", " 0.001", "BLOCK", "SORT n2|n3 BY"];
         let may_spoil = !ALWAYS_VALID.iter().any(|word| template.contains(word));
@@ -192,7 +192,8 @@ impl CommandGenerator {
         format!("{kind}{}", self.rng.u8(..4)).into_bytes()
     }
 
-    /// An entry's ID: most often one of the last entries, or for a new one (`is_new`) the newest or slightly more.
+    /// An entry's ID: most often one of the last entries, or for a new one (`is_new`) the newest or slightly
+    /// more.
     fn entry_id(&mut self, is_new: bool) -> Vec<u8> {
         self.newest_entry += u64::from(is_new && self.rng.bool());
         let back = if is_new { 0 } else { self.rng.u64(..40).min(self.newest_entry) };
@@ -241,8 +242,8 @@ impl CommandGenerator {
         .into_bytes()
     }
 
-    /// A coordinate, mostly within some hundred kilometres of most others. No two are the same, because Redis returns
-    /// members at the same distance in any order.
+    /// A coordinate, mostly within some hundred kilometres of most others. No two are the same, because Redis
+    /// returns members at the same distance in any order.
     fn degrees(&mut self, usual: f64, max: f64) -> String {
         match self.rng.u8(..4) {
             0 => format!("{:.5}", (self.rng.f64() * 2.0 - 1.0) * max),

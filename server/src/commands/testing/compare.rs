@@ -1,4 +1,5 @@
-//! Runs the same commands on a [`CommandTester`] and on a real redis-server, in both protocols. The first difference fails the test.
+//! Runs the same commands on a [`CommandTester`] and on a real redis-server, in both protocols. The first
+//! difference fails the test.
 
 use std::ops::Range;
 
@@ -20,8 +21,9 @@ pub fn compare_script(script: &str) {
     in_both_protocols(|mut pair| commands.iter().for_each(|command| pair.compare(command)));
 }
 
-/// Compares the replies to `count` random commands for each seed, which are made from the templates (see [`CommandGenerator`]). Also
-/// compares the dumps of all keys: after every hundredth command, and at the end after a restart.
+/// Compares the replies to `count` random commands for each seed, which are made from the templates (see
+/// [`CommandGenerator`]). Also compares the dumps of all keys: after every hundredth command, and at the end
+/// after a restart.
 pub fn compare_random(templates: &[&str], dumps: &[&str], seeds: Range<u64>, count: usize) {
     seeds.for_each(|seed| compare_sequence(templates, dumps, seed, count));
 }
@@ -42,13 +44,14 @@ fn compare_sequence(templates: &[&str], dumps: &[&str], seed: u64, count: usize)
     });
 }
 
-/// Runs rounds of random commands as [`compare_random`] does. After each round the servers exchange every key's value by DUMP and RESTORE.
-/// They must still give the same replies to the dumps.
+/// Runs rounds of random commands as [`compare_random`] does. After each round the servers exchange every
+/// key's value by DUMP and RESTORE. They must still give the same replies to the dumps.
 pub fn compare_exchanged(templates: &[&str], dumps: &[&str], seed: u64, rounds: usize) {
     in_both_protocols(|mut pair| {
         let mut generator = CommandGenerator::new(seed);
         for _ in 0..rounds {
-            // A collection that has grown and shrunk may be stored in another encoding than one that was restored.
+            // A collection that has grown and shrunk may be stored in another encoding than one that was
+            // restored.
             let commands = (0..100).map(|_| generator.command(templates));
             let commands = commands.filter(|words| !words[0].eq_ignore_ascii_case(b"OBJECT"));
             commands.for_each(|words| pair.compare(&words));

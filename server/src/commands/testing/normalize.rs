@@ -1,4 +1,5 @@
-//! Makes replies comparable: sorts elements that have no order, and removes differences between versions of Redis.
+//! Makes replies comparable: sorts elements that have no order, and removes differences between versions of
+//! Redis.
 
 use super::reply::Reply;
 
@@ -45,8 +46,8 @@ pub fn normalized(words: &[Vec<u8>], mut reply: Reply) -> Reply {
     reply
 }
 
-/// The unit of the time in this command's reply, in ms. `None` if the reply is not a time. Such replies are compared
-/// with a tolerance, because the two servers use clocks of their own.
+/// The unit of the time in this command's reply, in ms. `None` if the reply is not a time. Such replies are
+/// compared with a tolerance, because the two servers use clocks of their own.
 pub fn unit_of_time_ms(words: &[Vec<u8>]) -> Option<i64> {
     match words.first()?.to_ascii_lowercase().as_slice() {
         b"ttl" | b"expiretime" => Some(1000),
@@ -55,8 +56,8 @@ pub fn unit_of_time_ms(words: &[Vec<u8>]) -> Option<i64> {
     }
 }
 
-/// Makes scores comparable. Redis 7.0 prints more digits than 7.2, and more than needed. Whether Redis keeps the sign
-/// of a zero depends on the sorted set's encoding.
+/// Makes scores comparable. Redis 7.0 prints more digits than 7.2, and more than needed. Whether Redis keeps
+/// the sign of a zero depends on the sorted set's encoding.
 fn unify_scores(reply: &mut Reply) {
     match reply {
         Reply::Bulk(text) | Reply::Double(text) => {
@@ -68,8 +69,8 @@ fn unify_scores(reply: &mut Reply) {
     }
 }
 
-/// Removes the numbers of consumers. Since Redis 7.2 a group also has consumers that have never received an entry, but
-/// the installed redis-server may be older.
+/// Removes the numbers of consumers. Since Redis 7.2 a group also has consumers that have never received an
+/// entry, but the installed redis-server may be older.
 fn forget_consumers(reply: &mut Reply) {
     let Some(elements) = reply.elements() else { return };
     for index in 1..elements.len() {

@@ -1,5 +1,5 @@
-//! Templates for random commands (see [`super::command_generator`]), by data type. Tests use them to compare single handlers and whole
-//! nodes (`tests/src/differential`) with redis-server.
+//! Templates for random commands (see [`super::command_generator`]), by data type. Tests use them to compare
+//! single handlers and whole nodes (`tests/src/differential`) with redis-server.
 
 /// Strings.
 pub const STRINGS: &[&str] = &[
@@ -247,7 +247,8 @@ pub const LARGE_SORTED_SETS: &[&str] = &[
     "ZSCAN z 0 COUNT 100000 [MATCH g]",
 ];
 
-/// Positions on the earth, in keys of their own, because Redis returns members at the same distance in any order.
+/// Positions on the earth, in keys of their own, because Redis returns members at the same distance in any
+/// order.
 pub const GEO_POSITIONS: &[&str] = &[
     "GEOADD g0|g1|g2 X,Y,e+",
     "GEOADD g0|g1|g2 X,Y,e+",
@@ -272,7 +273,8 @@ pub const GEO_POSITIONS: &[&str] = &[
     "ZREM g0|g1|g2 e",
 ];
 
-/// Collections of numbers for SORT, in keys of their own: lists, sets, sorted sets. Also keys that SORT's patterns name.
+/// Collections of numbers for SORT, in keys of their own: lists, sets, sorted sets. Also keys that SORT's
+/// patterns name.
 pub const SORTS: &[&str] = &[
     "RPUSH n0|n1 i+",
     "SADD n2|n3 i+",

@@ -1,4 +1,5 @@
-//! Compares the parser with a naive one that sees all bytes at once, for every point at which the bytes can be split.
+//! Compares the parser with a naive one that sees all bytes at once, for every point at which the bytes can
+//! be split.
 
 use proptest::prelude::*;
 
@@ -7,8 +8,8 @@ use holdfast_storage::prefetch_batch::BATCH_MAX;
 
 type Outcome = (Vec<Vec<Vec<u8>>>, Option<ProtocolError>);
 
-/// Feeds `bytes` in pieces that end at `cuts`, and drops the parsed requests after each piece, as a connection does. Checks that
-/// the parser finds the same requests without batches.
+/// Feeds `bytes` in pieces that end at `cuts`, and drops the parsed requests after each piece, as a
+/// connection does. Checks that the parser finds the same requests without batches.
 fn fed(bytes: &[u8], cuts: impl IntoIterator<Item = usize> + Clone, limits: &Limits) -> Outcome {
     let outcome = fed_as(true, bytes, cuts.clone(), limits);
     assert_eq!(outcome, fed_as(false, bytes, cuts, limits));

@@ -15,7 +15,8 @@ use mlua::{Lua, Table};
 
 pub use json::Settings as JsonSettings;
 
-/// Adds `cjson`, `cmsgpack`, `struct` and `bit` to `host`. The caller resets `json_settings` before each script.
+/// Adds `cjson`, `cmsgpack`, `struct` and `bit` to `host`. The caller resets `json_settings` before each
+/// script.
 ///
 /// # Errors
 /// When Lua has no memory for them.

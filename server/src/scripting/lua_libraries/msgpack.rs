@@ -34,8 +34,8 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(table)
 }
 
-/// Unpacks up to `limit` values from `offset` on. The first result is the offset of the rest, or -1 when nothing is left. If
-/// `limit` and `offset` are 0: unpacks all values, and returns no offset.
+/// Unpacks up to `limit` values from `offset` on. The first result is the offset of the rest, or -1 when
+/// nothing is left. If `limit` and `offset` are 0: unpacks all values, and returns no offset.
 fn unpack(lua: &Lua, text: &[u8], limit: i64, offset: i64) -> mlua::Result<MultiValue> {
     let (Ok(limit), Ok(start)) = (usize::try_from(limit), usize::try_from(offset)) else {
         let length = text.len();

@@ -38,7 +38,8 @@ enum ItemType {
     Double,
     /// A string that ends with a zero byte.
     Text,
-    /// A string of this many bytes. 0 means the whole string when packing, and as many bytes as the value before it says when unpacking.
+    /// A string of this many bytes. 0 means the whole string when packing, and as many bytes as the value
+    /// before it says when unpacking.
     Bytes(usize),
     Padding,
 }

@@ -2,7 +2,8 @@
 
 use mlua::{Table, Value};
 
-/// Largest text that a library makes from one value, in bytes. The text for a table that contains itself several times would never end.
+/// Largest text that a library makes from one value, in bytes. The text for a table that contains itself
+/// several times would never end.
 pub const BYTES_MAX: usize = 512 << 20;
 
 /// The length of a table that is a list, with the keys 1 to n and no others. `None` for other tables.

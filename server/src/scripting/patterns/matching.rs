@@ -1,5 +1,6 @@
-//! Looks for Lua's patterns in texts, by the rules of the manual of Lua 5.1 (§5.4.1). What the manual leaves open is as in Lua's own functions;
-//! `tests.rs` compares both. A search can be interrupted, because some patterns would keep it busy for years.
+//! Looks for Lua's patterns in texts, by the rules of the manual of Lua 5.1 (§5.4.1). What the manual leaves
+//! open is as in Lua's own functions; `tests.rs` compares both. A search can be interrupted, because some
+//! patterns would keep it busy for years.
 
 use std::ffi::CStr;
 
@@ -7,8 +8,8 @@ use memchr::memchr;
 
 /// Most captures in a pattern, as in Lua.
 const CAPTURES_MAX: usize = 32;
-/// The search asks whether it may go on after this many steps. A step is the comparison of one character, so this takes well below a
-/// millisecond.
+/// The search asks whether it may go on after this many steps. A step is the comparison of one character, so
+/// this takes well below a millisecond.
 const STEPS_UNASKED: usize = 1 << 16;
 
 /// Why a search ended before there was a result.
@@ -58,8 +59,9 @@ impl<'a> Search<'a> {
         Self { text, pattern, captures, captured: 0, steps_left: STEPS_UNASKED, may_go_on }
     }
 
-    /// Finds the first match that begins at `from` or later, and returns where it begins and ends. With `has_anchor` a `^` at the beginning of
-    /// the pattern means that the match has to begin at `from`; otherwise it is an ordinary character.
+    /// Finds the first match that begins at `from` or later, and returns where it begins and ends. With
+    /// `has_anchor` a `^` at the beginning of the pattern means that the match has to begin at `from`;
+    /// otherwise it is an ordinary character.
     ///
     /// # Errors
     /// When the pattern is not valid. As in Lua, that is noticed only where the search gets to.
@@ -180,7 +182,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// `*` and `+`: takes as many characters of the class as there are, and then fewer and fewer, until the rest matches.
+    /// `*` and `+`: takes as many characters of the class as there are, and then fewer and fewer, until the
+    /// rest matches.
     fn match_most(&mut self, at: usize, class: (usize, usize), fewest: usize) -> Matched {
         let mut end = at;
         while self.fits(end, class) {
@@ -322,7 +325,8 @@ fn is_in_set(character: u8, set: &[u8]) -> bool {
     }
 }
 
-/// Whether the character belongs to the class that this letter stands for after a `%`. Any other sign stands for itself.
+/// Whether the character belongs to the class that this letter stands for after a `%`. Any other sign stands
+/// for itself.
 fn is_in_class(character: u8, class: u8) -> bool {
     let is_member = match class.to_ascii_lowercase() {
         b'a' => character.is_ascii_alphabetic(),

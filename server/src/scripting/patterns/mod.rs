@@ -1,8 +1,9 @@
 //! `string.find`, `match`, `gmatch` and `gsub` for scripts.
 //!
-//! Lua's own functions cannot be interrupted, and there are patterns for which they would search for years. These do the same, with the same
-//! errors, but search (`matching.rs`) only until the script has to end. They work on Lua's C interface, by the rules that `lua_calls.rs` describes,
-//! and take as long as Lua's own. With mlua's safe interface `gsub` took up to 24 times as long on a text of 2.4 MB.
+//! Lua's own functions cannot be interrupted, and there are patterns for which they would search for years.
+//! These do the same, with the same errors, but search (`matching.rs`) only until the script has to end. They
+//! work on Lua's C interface, by the rules that `lua_calls.rs` describes, and take as long as Lua's own. With
+//! mlua's safe interface `gsub` took up to 24 times as long on a text of 2.4 MB.
 
 #![expect(unsafe_code, reason = "the safe way took up to 24 times as long; see the module")]
 
@@ -70,7 +71,8 @@ unsafe extern "C-unwind" fn match_(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Returns the first match from `from` on: its captures, and with `with_place` before them where it begins and ends.
+/// Returns the first match from `from` on: its captures, and with `with_place` before them where it begins
+/// and ends.
 unsafe fn find_pattern(
     state: *mut lua_State,
     (text, pattern): (&[u8], &[u8]),
@@ -98,7 +100,8 @@ unsafe fn find_pattern(
 
 /// `string.gmatch (s, pattern)`
 unsafe extern "C-unwind" fn gmatch(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `find`. The closure's upvalues are the function that checks whether the script must end, the text, the pattern, and a position.
+    // SAFETY: as in `find`. The closure's upvalues are the function that checks whether the script must end,
+    // the text, the pattern, and a position.
     unsafe {
         argument(state, 1);
         argument(state, 2);
@@ -127,14 +130,16 @@ unsafe extern "C-unwind" fn next_of_gmatch(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Where to go on after a match. After an empty one the next character is left out, or the same match would be found for ever.
+/// Where to go on after a match. After an empty one the next character is left out, or the same match would
+/// be found for ever.
 fn after(first: usize, end: usize) -> usize {
     end.max(first + 1)
 }
 
 /// `string.gsub (s, pattern, repl [, n])`
 unsafe extern "C-unwind" fn gsub(state: *mut lua_State) -> c_int {
-    // SAFETY: as in `find`. `luaL_buffinit` initialises the buffer, which stays in its place. While it is used, each step leaves the stack as it was.
+    // SAFETY: as in `find`. `luaL_buffinit` initialises the buffer, which stays in its place. While it is
+    // used, each step leaves the stack as it was.
     unsafe {
         let (text, pattern) = (argument(state, 1), argument(state, 2));
         let kind = ffi::lua_type(state, 3);
@@ -237,7 +242,8 @@ unsafe fn argument<'s>(state: *mut lua_State, index: c_int) -> &'s [u8] {
     }
 }
 
-/// Where `find` and `match` begin, counted from 0. Scripts count from 1, and with negative numbers from the end of the text.
+/// Where `find` and `match` begin, counted from 0. Scripts count from 1, and with negative numbers from the
+/// end of the text.
 unsafe fn first_place(state: *mut lua_State, length: usize) -> usize {
     // SAFETY: it raises an error in Lua's words when the third argument is no number.
     let from = unsafe { ffi::luaL_optinteger(state, 3, 1) };
@@ -270,7 +276,8 @@ unsafe fn next_match(
         Ok(found) => return found,
         Err(SearchError::Malformed(problem)) => problem,
         Err(SearchError::Interrupted) => {
-            // SAFETY: the first upvalue is a function without arguments and results. It raises the error with which the script ends.
+            // SAFETY: the first upvalue is a function without arguments and results. It raises the error with
+            // which the script ends.
             unsafe {
                 ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
                 ffi::lua_call(state, 0, 0);

@@ -1,4 +1,5 @@
-//! Compares the functions with Lua's own, and checks that nothing keeps them busy for longer than their script may run.
+//! Compares the functions with Lua's own, and checks that nothing keeps them busy for longer than their
+//! script may run.
 
 use mlua::{Function, Value};
 

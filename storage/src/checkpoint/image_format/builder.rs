@@ -25,9 +25,9 @@ pub struct ImageSize {
     pub stored_bytes: u64,
 }
 
-/// Builds images, one after the other, and reuses its memory. [`Self::begin`] and [`Self::push`] only copy bytes,
-/// because the slot is locked meanwhile. [`Self::pack`] and [`Self::finish`] compress and compute checksums; call them
-/// after the slot was unlocked.
+/// Builds images, one after the other, and reuses its memory. [`Self::begin`] and [`Self::push`] only copy
+/// bytes, because the slot is locked meanwhile. [`Self::pack`] and [`Self::finish`] compress and compute
+/// checksums; call them after the slot was unlocked.
 #[derive(Default)]
 pub struct ImageBuilder {
     compression: Compression,
@@ -51,7 +51,8 @@ pub struct ImageBuilder {
 impl ImageBuilder {
     /// A builder of images with this compression.
     pub fn new(compression: Compression) -> Self {
-        // Enough for most slots. Buffers that grow instead would leave partly used pages of many sizes in the allocator.
+        // Enough for most slots. Buffers that grow instead would leave partly used pages of many sizes in the
+        // allocator.
         const USUAL_BYTES: usize = 32 << 10;
         let (raw, chunks) = (Vec::with_capacity(USUAL_BYTES), Vec::with_capacity(USUAL_BYTES));
         Self { compression, raw, chunks, ..Self::default() }

@@ -4,7 +4,8 @@ use holdfast_ids::DatabaseId;
 
 use super::{ChunkHeader, Entry, ImageError, ImageStamp, take_entry};
 
-/// Decodes images chunk by chunk, in order. Keeps one chunk in memory, and the entry that continues in the next one.
+/// Decodes images chunk by chunk, in order. Keeps one chunk in memory, and the entry that continues in the
+/// next one.
 #[derive(Default)]
 pub struct ImageDecoder {
     stamp: Option<ImageStamp>,
@@ -47,10 +48,12 @@ impl ImageDecoder {
         self.carry.clear();
     }
 
-    /// Verifies the image's next chunk, at the beginning of `chunk`, and calls `on_entry` with its complete entries.
+    /// Verifies the image's next chunk, at the beginning of `chunk`, and calls `on_entry` with its complete
+    /// entries.
     ///
     /// # Errors
-    /// When the chunk is damaged or not the next one. The whole image is then void, including the entries that `on_entry` got.
+    /// When the chunk is damaged or not the next one. The whole image is then void, including the entries
+    /// that `on_entry` got.
     pub fn push_chunk(
         &mut self,
         chunk: &[u8],

@@ -120,8 +120,8 @@ impl SegmentHeader {
         if block.len() < SEGMENT_HEADER_SIZE as usize || block[..8] != SEGMENT_MAGIC {
             return Err(HeaderFault::Damaged("no magic"));
         }
-        // The CRC is at the same place in all versions. It is checked first, so that a damaged version number is not taken for a newer
-        // version.
+        // The CRC is at the same place in all versions. It is checked first, so that a damaged version number
+        // is not taken for a newer version.
         if u32_at(block, 44) != crc32fast::hash(&block[..44]) {
             return Err(HeaderFault::Damaged("CRC of the header"));
         }
@@ -132,7 +132,8 @@ impl SegmentHeader {
         let shard = block[16..36].first_chunk().copied().map(ShardId).unwrap_or_default();
         let mark_a = Mark::decode(&block[SECTOR..2 * SECTOR]);
         let mark_b = Mark::decode(&block[2 * SECTOR..HISTORY_AT]);
-        // A mark that cannot be read was torn by a power cut while it was written. The other one, which is older, is still valid.
+        // A mark that cannot be read was torn by a power cut while it was written. The other one, which is
+        // older, is still valid.
         let mark = match (mark_a, mark_b) {
             (Ok(a), Ok(b)) => {
                 if b.counter > a.counter {
@@ -148,7 +149,8 @@ impl SegmentHeader {
         Ok((Self { shard, first_lsn: Lsn(u64_at(block, 36)), history }, mark))
     }
 
-    /// The epoch history in a header block, no matter how damaged the rest of the block is; `None` when it cannot be read itself.
+    /// The epoch history in a header block, no matter how damaged the rest of the block is; `None` when it
+    /// cannot be read itself.
     pub fn history_in(block: &[u8]) -> Option<EpochHistory> {
         if block.len() < SEGMENT_HEADER_SIZE as usize { None } else { decode_history(block).ok() }
     }
@@ -180,25 +182,27 @@ impl Mark {
         bytes
     }
 
-    /// Whether the mark was written in this boot. Then everything that was ever written to the log can still be read.
+    /// Whether the mark was written in this boot. Then everything that was ever written to the log can still
+    /// be read.
     pub fn is_of(&self, boot: BootId) -> bool {
         self.boot == boot && boot != BootId::default()
     }
 
-    /// File offset at which this mark is written. Marks go into the two sectors in turn, so that a torn write leaves the other one
-    /// intact.
+    /// File offset at which this mark is written. Marks go into the two sectors in turn, so that a torn write
+    /// leaves the other one intact.
     pub fn offset(&self) -> u64 {
         (1 + (self.counter + 1) % 2) * SECTOR as u64
     }
 
-    /// The counter from which to continue in a segment whose newest mark is `own`. It makes the next mark go into the other sector,
-    /// because `own` may be the segment's only mark.
+    /// The counter from which to continue in a segment whose newest mark is `own`. It makes the next mark go
+    /// into the other sector, because `own` may be the segment's only mark.
     pub fn counter_beside(&self, own: &Self) -> u64 {
         let next_is_at = Self { counter: self.counter + 1, ..*self }.offset();
         if next_is_at == own.offset() { self.counter + 1 } else { self.counter }
     }
 
-    /// The newer of the marks in a header block that can be read, no matter how damaged the rest of the block is.
+    /// The newer of the marks in a header block that can be read, no matter how damaged the rest of the block
+    /// is.
     pub fn newest_in(block: &[u8]) -> Option<Self> {
         let marks = block.chunks_exact(SECTOR).skip(1).take(2);
         let sound = marks.filter_map(|sector| Self::decode(sector).ok()).filter(|mark| mark.counter > 0);

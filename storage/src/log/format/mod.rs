@@ -7,7 +7,8 @@
 //!         then zeros (space reserved), or in a full segment the seal, at the end of the file        seal.rs
 //! ```
 //!
-//! The records are the same bytes on every member of the shard. The modules are listed in layer order, lowest first.
+//! The records are the same bytes on every member of the shard. The modules are listed in layer order, lowest
+//! first.
 
 /// Computes the CRC of a record.
 mod crc;

@@ -24,11 +24,12 @@ pub const RECORD_HEADER_SIZE: usize = 36;
 pub const MORE_FOLLOWS: u8 = 1;
 /// Size of the longest possible record. A greater length means damage.
 pub const RECORD_SIZE_MAX: usize = 1 << 30;
-/// The most bytes of log that are sent to another node in one piece. A frame of the bus has the same size limit as a record, and needs
-/// some space for its own header.
+/// The most bytes of log that are sent to another node in one piece. A frame of the bus has the same size
+/// limit as a record, and needs some space for its own header.
 pub const CHUNK_SIZE_MAX: usize = RECORD_SIZE_MAX - (1 << 20);
-/// Size of the longest key that can be written. One record must have space for two keys, and for a key with an element of a collection:
-/// a record that would be too long is divided ([`crate::split_mutation`]), but a key or an element never is.
+/// Size of the longest key that can be written. One record must have space for two keys, and for a key with
+/// an element of a collection: a record that would be too long is divided ([`crate::split_mutation`]), but a
+/// key or an element never is.
 pub const KEY_BYTES_MAX: usize = 64 << 20;
 /// Size of the longest element of a collection. A hash's field and its value together count as one element.
 pub const ELEMENT_BYTES_MAX: usize = 896 << 20;
@@ -149,8 +150,8 @@ pub fn encode_record(out: &mut Vec<u8>, header: &RecordHeader, body: &[u8]) {
     finish_record(&mut out[start..], header);
 }
 
-/// Fills in the header of a record whose body is already in place, after [`RECORD_HEADER_SIZE`] free bytes. As in [`encode_record`],
-/// the CRC is not complete.
+/// Fills in the header of a record whose body is already in place, after [`RECORD_HEADER_SIZE`] free bytes.
+/// As in [`encode_record`], the CRC is not complete.
 pub fn finish_record(record: &mut [u8], header: &RecordHeader) {
     let length = record.len();
     assert!((RECORD_HEADER_SIZE..=RECORD_SIZE_MAX).contains(&length), "a record of {length} bytes");
@@ -181,8 +182,8 @@ pub fn record_length(bytes: &[u8]) -> Option<usize> {
     bytes.first_chunk().map(|length| u32::from_le_bytes(*length) as usize)
 }
 
-/// Length of the group of records at the beginning of `bytes`; a single record is a group, too. `None` when `bytes` ends before the
-/// group does. Only the lengths are checked.
+/// Length of the group of records at the beginning of `bytes`; a single record is a group, too. `None` when
+/// `bytes` ends before the group does. Only the lengths are checked.
 pub fn group_length(bytes: &[u8]) -> Option<usize> {
     let mut at = 0;
     loop {
@@ -204,8 +205,8 @@ pub(in crate::log) fn whole_groups(bytes: &[u8]) -> usize {
     at
 }
 
-/// Total length of the whole records at the beginning of `bytes`, and whether the last of them ends its group. Only the lengths are
-/// checked.
+/// Total length of the whole records at the beginning of `bytes`, and whether the last of them ends its
+/// group. Only the lengths are checked.
 pub fn whole_records(bytes: &[u8]) -> (usize, bool) {
     let (mut at, mut ends_group) = (0, true);
     while let Some(length) = record_length(&bytes[at..])
@@ -218,7 +219,8 @@ pub fn whole_records(bytes: &[u8]) -> (usize, bool) {
     (at, ends_group)
 }
 
-/// The header of the record at the beginning of `bytes`, and the record's length. Neither is checked. `None` when they are impossible.
+/// The header of the record at the beginning of `bytes`, and the record's length. Neither is checked. `None`
+/// when they are impossible.
 pub fn claimed_header(bytes: &[u8]) -> Option<(RecordHeader, usize)> {
     let header = bytes.first_chunk::<RECORD_HEADER_SIZE>()?;
     let length = u32_at(header, 0) as usize;
@@ -226,7 +228,8 @@ pub fn claimed_header(bytes: &[u8]) -> Option<(RecordHeader, usize)> {
     (RECORD_HEADER_SIZE..=RECORD_SIZE_MAX).contains(&length).then_some((record.header, length))
 }
 
-/// The slot that the record at the beginning of `bytes` claims. It is not checked. `None` when the bytes end before it.
+/// The slot that the record at the beginning of `bytes` claims. It is not checked. `None` when the bytes end
+/// before it.
 pub fn record_slot(bytes: &[u8]) -> Option<u16> {
     bytes.get(10..12).map(|slot| u16::from_le_bytes([slot[0], slot[1]]))
 }
@@ -259,11 +262,12 @@ pub fn decode_record(bytes: &[u8], lsn: Lsn) -> Result<RecordView<'_>, RecordFau
     view(header, bytes, lsn).map_err(|(kind, slot)| RecordFault::Unknown { kind, slot })
 }
 
-/// Longer records are not found by [`next_sound_record`]. Otherwise long stretches of damaged bytes would be summed up again and again.
+/// Longer records are not found by [`next_sound_record`]. Otherwise long stretches of damaged bytes would be
+/// summed up again and again.
 pub const FOUND_RECORD_MAX: usize = 16 << 20;
 
-/// The first of these offsets in `bytes` at which a sound record begins. `lsn_at` converts an offset to an LSN. The CRC includes the LSN,
-/// so a record that is found was written at this place.
+/// The first of these offsets in `bytes` at which a sound record begins. `lsn_at` converts an offset to an
+/// LSN. The CRC includes the LSN, so a record that is found was written at this place.
 pub fn next_sound_record(
     bytes: &[u8],
     mut offsets: Range<usize>,
@@ -279,8 +283,8 @@ pub fn next_sound_record(
     offsets.find(|&at| may_begin(at) && decode_record(&bytes[at..], lsn_at(at)).is_ok())
 }
 
-/// Reads the record at the beginning of `bytes`, which was written at `lsn`. [`decode_record`] must have checked it before; it is not
-/// checked again.
+/// Reads the record at the beginning of `bytes`, which was written at `lsn`. [`decode_record`] must have
+/// checked it before; it is not checked again.
 ///
 /// # Panics
 /// When `bytes` cannot have passed that check.

@@ -1,4 +1,5 @@
-//! FORMAT: the seal, which is the end of a full segment: an index of its records by slot, and a footer. All numbers are little endian.
+//! FORMAT: the seal, which is the end of a full segment: an index of its records by slot, and a footer. All
+//! numbers are little endian.
 //!
 //! ```text
 //! index   (slot u16 | count u32 | offset in the file u32 …)… by ascending slot
@@ -31,10 +32,11 @@ pub struct Seal {
 }
 
 impl Seal {
-    /// Makes the index and footer that follow a segment's last record, and passes them to `out` piece by piece. `records` has the slot
-    /// and file offset of each record. The last record ends at LSN `end_lsn` and file offset `at`. The records are sorted by slot here,
-    /// once per segment, and not while they are written. `pause` is called after every few thousand records, so that a caller that is in
-    /// no hurry can let other threads run.
+    /// Makes the index and footer that follow a segment's last record, and passes them to `out` piece by
+    /// piece. `records` has the slot and file offset of each record. The last record ends at LSN `end_lsn`
+    /// and file offset `at`. The records are sorted by slot here, once per segment, and not while they are
+    /// written. `pause` is called after every few thousand records, so that a caller that is in no hurry can
+    /// let other threads run.
     ///
     /// # Errors
     /// When `out` returns an error.
@@ -64,7 +66,8 @@ impl Seal {
         out(&footer)
     }
 
-    /// Offset and length of the index. `None` when `footer`, the last [`FOOTER_SIZE`] bytes of the file, is not the footer of a seal.
+    /// Offset and length of the index. `None` when `footer`, the last [`FOOTER_SIZE`] bytes of the file, is
+    /// not the footer of a seal.
     pub fn locate(footer: &[u8]) -> Option<(u64, u32)> {
         (footer.len() == FOOTER_SIZE && footer[..8] == FOOTER_MAGIC)
             .then(|| (u64_at(footer, 16), u32_at(footer, 24)))

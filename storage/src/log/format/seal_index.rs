@@ -1,5 +1,6 @@
-//! Builds the index in a segment's seal; its bytes are described in [`super::seal`]. A counting sort groups the records, which come
-//! in the order of the log, by slot. Only one piece of the index is in memory at a time.
+//! Builds the index in a segment's seal; its bytes are described in [`super::seal`]. A counting sort groups
+//! the records, which come in the order of the log, by slot. Only one piece of the index is in memory at a
+//! time.
 
 use std::ops::Range;
 
@@ -12,8 +13,9 @@ const PIECE_BYTES: usize = 128 << 10;
 /// Size of the slot number and the count in front of a slot's offsets.
 const HEAD: usize = 6;
 
-/// Memory that is allocated before it is needed. When it was allocated while a segment was sealed, it came in fresh pages, two
-/// megabytes that the kernel clears at once. That took 4 to 7 ms in a virtual machine whose host had not backed them yet.
+/// Memory that is allocated before it is needed. When it was allocated while a segment was sealed, it came in
+/// fresh pages, two megabytes that the kernel clears at once. That took 4 to 7 ms in a virtual machine whose
+/// host had not backed them yet.
 pub struct Buffers {
     /// For each slot the number of its records, and later the place for its next offset.
     counts: Vec<u32>,
@@ -29,8 +31,8 @@ impl Buffers {
     }
 }
 
-/// Passes slot, count and offsets of each slot that has records to `out`, in ascending order of slots, some hundred kilobytes at a
-/// time. `pause` is called now and then.
+/// Passes slot, count and offsets of each slot that has records to `out`, in ascending order of slots, some
+/// hundred kilobytes at a time. `pause` is called now and then.
 ///
 /// # Errors
 /// When `out` returns an error.
@@ -60,8 +62,8 @@ pub fn encode<E>(
     Ok(())
 }
 
-/// The next slots from `from` on that fit into one piece together, or a single slot that needs more than one piece. `None` when no more
-/// slots have records.
+/// The next slots from `from` on that fit into one piece together, or a single slot that needs more than one
+/// piece. `None` when no more slots have records.
 fn next_slots(counts: &[u32], from: usize) -> Option<Range<usize>> {
     let size = |slot: usize| if counts[slot] == 0 { 0 } else { HEAD + 4 * counts[slot] as usize };
     let first = (from..counts.len()).find(|&slot| counts[slot] > 0)?;
@@ -97,8 +99,8 @@ fn encode_one_slot<E>(
     out(piece)
 }
 
-/// Fills `piece` with the index of several slots, beginning with `first`. `counts` contains the number of records of each of them, and
-/// is overwritten.
+/// Fills `piece` with the index of several slots, beginning with `first`. `counts` contains the number of
+/// records of each of them, and is overwritten.
 fn encode_several_slots(
     records: &RecordOffsets,
     first: usize,

@@ -91,7 +91,8 @@ fn whole(records: &RecordOffsets, end_lsn: Lsn, at: u64) -> Vec<u8> {
 
 #[test]
 fn a_seal_of_many_records_lists_them_by_slot_in_order() {
-    // Some runs have few slots with many records, some have many slots with few: the index treats them differently.
+    // Some runs have few slots with many records, some have many slots with few: the index treats them
+    // differently.
     for slots in [1, 3, 40, 16384] {
         let mut rng = fastrand::Rng::with_seed(slots.into());
         let records: Vec<(u16, u32)> =

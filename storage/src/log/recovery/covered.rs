@@ -1,9 +1,11 @@
-//! What a start gives up of a damaged log because slot images hold it (row J of [`super::rows`]), and how the epochs of the rest stay true.
+//! What a start gives up of a damaged log because slot images hold it (row J of [`super::rows`]), and how the
+//! epochs of the rest stay true.
 //!
-//! Two members compare their epochs to find out up to where their logs are the same: an epoch that began at the same LSN in both is the same
-//! one. The record that began an epoch may be lost. If it alone is lost, it began where the damage begins. Otherwise the epoch is noted one byte
-//! before the first record that is known to be of it. No record begins there, so that no other log agrees, and the other member copies
-//! everything. The same is done with an epoch of which it is not known whether it lasted until the images' end.
+//! Two members compare their epochs to find out up to where their logs are the same: an epoch that began at
+//! the same LSN in both is the same one. The record that began an epoch may be lost. If it alone is lost, it
+//! began where the damage begins. Otherwise the epoch is noted one byte before the first record that is known
+//! to be of it. No record begins there, so that no other log agrees, and the other member copies everything.
+//! The same is done with an epoch of which it is not known whether it lasted until the images' end.
 
 use std::path::PathBuf;
 
@@ -21,7 +23,8 @@ pub struct GivenUp {
     pub why: Option<String>,
     /// The files of segments that are not needed any more.
     pub segments: Vec<PathBuf>,
-    /// The first segment that is still needed is damaged, too. A new one has to take its place, which begins where the images end.
+    /// The first segment that is still needed is damaged, too. A new one has to take its place, which begins
+    /// where the images end.
     pub is_first_damaged: bool,
 }
 
@@ -32,7 +35,8 @@ impl GivenUp {
     }
 }
 
-/// The header of the segment that begins at `first_lsn`, as far as its damaged `block` and its name still tell it.
+/// The header of the segment that begins at `first_lsn`, as far as its damaged `block` and its name still
+/// tell it.
 pub(super) fn header_again(block: &[u8], first_lsn: Lsn, owner: Option<ShardId>) -> SegmentHeader {
     let history = SegmentHeader::history_in(block).unwrap_or_else(|| {
         if first_lsn == Lsn::ZERO { Vec::new() } else { vec![(Epoch::ZERO, Lsn(first_lsn.0 - 1))] }
@@ -48,7 +52,8 @@ pub(super) struct Damage {
     pub is_history_whole: bool,
 }
 
-/// Notes what this record says about epochs that began in lost records. `damage` is what it follows on, if that is not a record.
+/// Notes what this record says about epochs that began in lost records. `damage` is what it follows on, if
+/// that is not a record.
 pub(super) fn note_lost_epoch(history: &mut EpochHistory, record: &RecordView<'_>, damage: Option<Damage>) {
     if record.header.kind == RecordKind::EpochStart {
         if damage.is_some() {
@@ -65,15 +70,16 @@ pub(super) fn note_lost_epoch(history: &mut EpochHistory, record: &RecordView<'_
     }
 }
 
-/// Notes that another epoch may have begun in the damage that ends at `lsn`. Otherwise the newest known epoch would seem to last until there, and a
-/// log that went on in it would seem to be the same.
+/// Notes that another epoch may have begun in the damage that ends at `lsn`. Otherwise the newest known epoch
+/// would seem to last until there, and a log that went on in it would seem to be the same.
 pub(super) fn doubt_newest_epoch(history: &mut EpochHistory, lsn: Lsn) {
     if let Some((_, start)) = history.last_mut() {
         *start = Lsn(lsn.0.saturating_sub(1));
     }
 }
 
-/// Notes that the log is in this epoch at `lsn`, if the history does not say so. The epoch began somewhere before.
+/// Notes that the log is in this epoch at `lsn`, if the history does not say so. The epoch began somewhere
+/// before.
 pub(super) fn note_epoch_before(history: &mut EpochHistory, epoch: Epoch, lsn: Lsn) {
     if newest_epoch(history) < epoch {
         history.push((epoch, Lsn(lsn.0.saturating_sub(1))));

@@ -1,4 +1,5 @@
-//! Damage in a part of the log that slot images hold (row J): the log is opened without that part. Damage behind it is refused.
+//! Damage in a part of the log that slot images hold (row J): the log is opened without that part. Damage
+//! behind it is refused.
 
 use super::super::segment::{REPAIR_SUFFIX, file_name, lsn_of_name};
 use super::*;
@@ -215,7 +216,8 @@ fn a_start_that_was_interrupted_while_it_gave_up_a_part_is_completed_by_the_next
     let aside = whole.path().join(SET_ASIDE).join(format!("damaged-before-{:020}", covered.0));
     // The new segment has its name. Some of the old ones were not set aside yet.
     for left in [&firsts[..3], &firsts[..2], &firsts[1..3], &firsts[2..3], &firsts[..1]] {
-        // The damage may also have been an error of the moment: then the old segment is sound, and goes on beyond the new one's beginning.
+        // The damage may also have been an error of the moment: then the old segment is sound, and goes on
+        // beyond the new one's beginning.
         for is_sound_again in [false, true] {
             let copy = copy_of(whole.path());
             for first in left {

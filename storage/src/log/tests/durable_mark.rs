@@ -31,7 +31,8 @@ fn syncs_that_follow_each_other_do_not_write_a_mark_each() {
     let end = append(&log, 5, b"one");
     log.sync_up_to(Lsn(u64::MAX)).unwrap();
     assert_eq!((log.positions().durable_lsn(), mark_on_disk(&log)), (end, Lsn::ZERO));
-    // The log's thread, which does its work once a second, may write the mark first, but not three times in a row.
+    // The log's thread, which does its work once a second, may write the mark first, but not three times in a
+    // row.
     let is_marked_in_time = (0..3).any(|_| {
         let end = append(&log, 5, b"two");
         log.commit.marked_at_us.store(0, std::sync::atomic::Ordering::Relaxed);
@@ -60,8 +61,8 @@ fn the_mark_is_written_soon_after_the_last_sync() {
     }
     let end = append(&log, 5, b"one");
     let deadline = crate::platform::clock::monotonic_ms() + 30_000;
-    // A deadline of less than a second would prove nothing on a busy machine, because an idle log does its work once a second anyway.
-    // The test only shows that the mark comes without another write.
+    // A deadline of less than a second would prove nothing on a busy machine, because an idle log does its
+    // work once a second anyway. The test only shows that the mark comes without another write.
     while mark_on_disk(&log) < end {
         assert!(
             crate::platform::clock::monotonic_ms() < deadline,

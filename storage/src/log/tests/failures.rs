@@ -382,7 +382,8 @@ fn without_space_for_a_new_log_the_old_one_is_unchanged() {
     wait_until("healed", || log.health() == LogHealth::Good);
     log.reset(OWNER, Lsn(5000), Vec::new()).unwrap();
     assert_eq!((log.end().lsn, set_aside()), (Lsn(5000), 1));
-    // A log that has failed for good is not replaced either: each attempt would leave another directory behind.
+    // A log that has failed for good is not replaced either: each attempt would leave another directory
+    // behind.
     faults::fail(directory.path(), Operation::Sync, libc::EIO);
     log.append(&mut record(1, 1, 0, b"new")).unwrap();
     assert!(log.sync().is_err());

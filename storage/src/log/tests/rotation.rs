@@ -25,7 +25,8 @@ fn rotate_log(log: &Log) {
     append(log, 6, b"in the next one");
 }
 
-/// Leaves the newest segment's header as a crash may leave it: only the beginning of its first sector was written.
+/// Leaves the newest segment's header as a crash may leave it: only the beginning of its first sector was
+/// written.
 fn tear_header(directory: &Path) {
     let file = std::fs::File::options().write(true).open(newest_segment(directory)).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, &[0; 492], 20).unwrap();

@@ -1,4 +1,5 @@
-//! Under `everysec` the disk begins to write before the second is over, and the log is still synced every second.
+//! Under `everysec` the disk begins to write before the second is over, and the log is still synced every
+//! second.
 
 use std::time::Duration;
 
@@ -49,7 +50,8 @@ fn constant_writing_out_does_not_prevent_syncs() {
     let log = open_with_everysec(directory.path());
     let record = vec![7; 1 << 20];
     let first = append(&log, 5, &record);
-    // All records together fill less than half a segment, because a half-full segment causes a sync of its own.
+    // All records together fill less than half a segment, because a half-full segment causes a sync of its
+    // own.
     for _ in 0..25 {
         std::thread::sleep(Duration::from_millis(200));
         if log.positions().durable_lsn() >= first {

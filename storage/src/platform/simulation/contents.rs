@@ -1,4 +1,5 @@
-//! The contents of one simulated file, in sectors of 512 bytes: what is on the disk, and above it what is only in the page cache.
+//! The contents of one simulated file, in sectors of 512 bytes: what is on the disk, and above it what is
+//! only in the page cache.
 //!
 //! | layer | read | made durable by a sync | after a power cut |
 //! |---|---|---|---|
@@ -6,8 +7,8 @@
 //! | forgotten: written before a sync that failed | second | no, although later syncs succeed | lost |
 //! | durable | last | – | kept |
 //!
-//! A change of the file's length and the sectors that a truncation cleared are kept or lost together, like one entry of a file system's
-//! journal.
+//! A change of the file's length and the sectors that a truncation cleared are kept or lost together, like
+//! one entry of a file system's journal.
 
 use std::collections::BTreeMap;
 
@@ -162,7 +163,8 @@ impl Contents {
         }
     }
 
-    /// After a power cut the file has only the sectors that reached the disk. Returns how many sectors were kept, lost and torn.
+    /// After a power cut the file has only the sectors that reached the disk. Returns how many sectors were
+    /// kept, lost and torn.
     pub(super) fn cut_power(&mut self, rng: &mut fastrand::Rng) -> [u32; 3] {
         let mut fates = [0; 3];
         let length_is_kept = rng.bool();
@@ -200,7 +202,8 @@ impl Contents {
         fates
     }
 
-    /// Flips a random bit in a durable sector. Returns the offset of its byte in the file; `None` when nothing is durable.
+    /// Flips a random bit in a durable sector. Returns the offset of its byte in the file; `None` when
+    /// nothing is durable.
     pub(super) fn flip_random_bit(&mut self, rng: &mut fastrand::Rng) -> Option<u64> {
         let numbers: Vec<u64> = self.durable.keys().copied().collect();
         let number = *numbers.get(rng.usize(..numbers.len().max(1)))?;

@@ -16,7 +16,8 @@ pub type Task = Pin<Box<dyn Future<Output = ()>>>;
 
 /// What the simulator provides. Each call is about the node that is running on the thread at that moment.
 pub trait World {
-    /// Microseconds on the node's own monotonic clock, which started at some moment before the node did; never goes back.
+    /// Microseconds on the node's own monotonic clock, which started at some moment before the node did;
+    /// never goes back.
     fn monotonic_us(&self) -> u64;
 
     /// Microseconds since 1970 by the node's wall clock.
@@ -36,7 +37,8 @@ pub trait World {
         None
     }
 
-    /// How long the running node's checkpoints, copies and truncations pause at each point where other work may run.
+    /// How long the running node's checkpoints, copies and truncations pause at each point where other work
+    /// may run.
     fn job_pause(&self) -> Duration {
         Duration::ZERO
     }
@@ -46,8 +48,8 @@ pub trait World {
         false
     }
 
-    /// Called when a task of the running node had to wait for a lock that a job held. A task cannot be suspended, so the node stood
-    /// still meanwhile, and served no client.
+    /// Called when a task of the running node had to wait for a lock that a job held. A task cannot be
+    /// suspended, so the node stood still meanwhile, and served no client.
     fn note_blocked(&self) {}
 
     /// A command has been executed. Its reply has not been sent yet.

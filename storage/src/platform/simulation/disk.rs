@@ -1,5 +1,6 @@
-//! The disk of a simulated machine: everything below `/simulated/<machine>/`, in memory. It can fail, fill up, and lose or tear what
-//! was not synced, as a real disk can. This file has the operations; what they work on is in `file_tree.rs` and `contents.rs`.
+//! The disk of a simulated machine: everything below `/simulated/<machine>/`, in memory. It can fail, fill
+//! up, and lose or tear what was not synced, as a real disk can. This file has the operations; what they work
+//! on is in `file_tree.rs` and `contents.rs`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -88,16 +89,16 @@ impl Disk {
         self.state.lock().boot
     }
 
-    /// The power fails and comes back. Everything that was synced is kept; what happens to the rest is random. Files that were open can
-    /// no longer be used, locks are released, and the boot id changes.
+    /// The power fails and comes back. Everything that was synced is kept; what happens to the rest is
+    /// random. Files that were open can no longer be used, locks are released, and the boot id changes.
     pub fn cut_power(&self, rng: &mut fastrand::Rng) -> PowerCut {
         let cut = self.state.lock().cut_power(rng);
         self.note(format_args!("power cut: {cut:?}"));
         cut
     }
 
-    /// The process that works below `directory` dies. Its open files can no longer be used and its locks are released. Everything it
-    /// wrote is kept.
+    /// The process that works below `directory` dies. Its open files can no longer be used and its locks are
+    /// released. Everything it wrote is kept.
     pub fn kill(&self, directory: &Path) {
         let mut state = self.state.lock();
         let dead = state.handles.iter().filter(|(_, handle)| handle.path.starts_with(directory));
@@ -132,8 +133,8 @@ impl Disk {
         self.state.lock().faults_of(path).is_some_and(|faults| faults.hangs)
     }
 
-    /// Flips a random bit in the durable contents of the file. Returns the offset of its byte; `None` when nothing in the file is
-    /// durable.
+    /// Flips a random bit in the durable contents of the file. Returns the offset of its byte; `None` when
+    /// nothing in the file is durable.
     ///
     /// # Errors
     /// When the file does not exist.

@@ -1,9 +1,10 @@
-//! The files and folders of a simulated disk: what programs see, what is durable, and what a power cut leaves.
+//! The files and folders of a simulated disk: what programs see, what is durable, and what a power cut
+//! leaves.
 //!
-//! A change of a directory (a name added, renamed or removed) is durable once the directory has been synced. Until then the change
-//! stands in a journal, and a power cut keeps or loses it. As in journaling file systems, changes of one directory are kept in order:
-//! when one is lost, all later ones are lost too. Different directories are independent. A rename is one change, of one or two
-//! directories.
+//! A change of a directory (a name added, renamed or removed) is durable once the directory has been synced.
+//! Until then the change stands in a journal, and a power cut keeps or loses it. As in journaling file
+//! systems, changes of one directory are kept in order: when one is lost, all later ones are lost too.
+//! Different directories are independent. A rename is one change, of one or two directories.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -25,8 +26,8 @@ pub struct Faults {
     pub hangs: bool,
     /// The disk is full after this many more bytes.
     pub space_left: Option<u64>,
-    /// After this many more changes (writes, syncs, names) every operation fails and nothing changes any more. This simulates a power
-    /// cut, or the death of a process, in the middle of an operation.
+    /// After this many more changes (writes, syncs, names) every operation fails and nothing changes any
+    /// more. This simulates a power cut, or the death of a process, in the middle of an operation.
     pub changes_left: Option<u64>,
 }
 
@@ -74,7 +75,8 @@ pub(super) struct FileInode {
     /// Space that belongs to the file: all of it below this offset.
     pub(super) allocated: u64,
     pub(super) locked_by: Option<u64>,
-    /// The path under which the file was created. It decides which [`Faults::space_left`] the file's space counts against.
+    /// The path under which the file was created. It decides which [`Faults::space_left`] the file's space
+    /// counts against.
     pub(super) created_path: PathBuf,
 }
 
@@ -174,7 +176,8 @@ impl State {
         }
     }
 
-    /// Takes space for a file up to offset `end`, or as much as is left. Returns the offset up to which the file has space.
+    /// Takes space for a file up to offset `end`, or as much as is left. Returns the offset up to which the
+    /// file has space.
     pub(super) fn allocate(&mut self, inode: u64, end: u64) -> io::Result<u64> {
         let file = self.file(inode)?;
         let (allocated, created_path) = (file.allocated, file.created_path.clone());

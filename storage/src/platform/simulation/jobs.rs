@@ -1,9 +1,10 @@
-//! Jobs: work that a real node does on threads of its own, such as checkpoints, copies and truncations of the log. A simulated world
-//! has one thread, so there each job is a coroutine with its own stack. A job gives the thread back at each call of [`yield_now`],
-//! and when it needs a lock that another job holds. Then simulated time goes on, and all nodes with it.
+//! Jobs: work that a real node does on threads of its own, such as checkpoints, copies and truncations of the
+//! log. A simulated world has one thread, so there each job is a coroutine with its own stack. A job gives
+//! the thread back at each call of [`yield_now`], and when it needs a lock that another job holds. Then
+//! simulated time goes on, and all nodes with it.
 //!
-//! A task that is not a job cannot be suspended. When it needs a lock that a job holds, it runs that job until the lock is free. Its
-//! node stands still meanwhile, and [`super::World::note_blocked`] is called.
+//! A task that is not a job cannot be suspended. When it needs a lock that a job holds, it runs that job
+//! until the lock is free. Its node stands still meanwhile, and [`super::World::note_blocked`] is called.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -65,7 +66,8 @@ impl Job {
         job
     }
 
-    /// Runs the job until it gives the thread back. Returns how long the job wants to rest; `None` when it has ended.
+    /// Runs the job until it gives the thread back. Returns how long the job wants to rest; `None` when it
+    /// has ended.
     fn resume(&self) -> Option<Duration> {
         let mut coroutine = self.coroutine.borrow_mut().take()?;
         let caller = RestoreSuspender(SUSPENDER.take());
@@ -120,8 +122,9 @@ pub fn is_job() -> bool {
 #[expect(unsafe_code, reason = "code deep inside a job has no other way to reach its coroutine")]
 fn suspend(rest: Duration) {
     let Some(suspender) = SUSPENDER.get() else { return };
-    // SAFETY: the running coroutine has set the pointer. It points to the coroutine's own stack, which lives until the coroutine ends.
-    // Only that coroutine's code gets here, because `resume` restores the caller's value when the coroutine stops.
+    // SAFETY: the running coroutine has set the pointer. It points to the coroutine's own stack, which lives
+    // until the coroutine ends. Only that coroutine's code gets here, because `resume` restores the caller's
+    // value when the coroutine stops.
     unsafe { suspender.as_ref() }.suspend(rest);
     SUSPENDER.set(Some(suspender));
 }
@@ -131,7 +134,8 @@ pub fn sleep(time: Duration) {
     suspend(time.max(CHECK_INTERVAL));
 }
 
-/// Called by a job between two steps: other work may run now. The job must hold no lock except those of [`super::super::locks`].
+/// Called by a job between two steps: other work may run now. The job must hold no lock except those of
+/// [`super::super::locks`].
 pub fn yield_now() {
     if is_job()
         && let Some(world) = world()

@@ -1,6 +1,6 @@
-//! The world of a deterministic simulation. The clock, random numbers, tasks and disks of simulated machines replace the real ones for
-//! all code that runs on this thread. This is compiled only with the feature `simulation`, which no production binary has. Even then
-//! everything is real until a world is installed.
+//! The world of a deterministic simulation. The clock, random numbers, tasks and disks of simulated machines
+//! replace the real ones for all code that runs on this thread. This is compiled only with the feature
+//! `simulation`, which no production binary has. Even then everything is real until a world is installed.
 //!
 //! ```text
 //! install(world) ── this thread's clock, random numbers, tasks ── World, written by the simulator (tests/)
@@ -23,8 +23,8 @@ use std::rc::Rc;
 
 pub use current_world::{Task, World, world};
 
-/// Ends the simulation on this thread when it is dropped: the simulated disks are deleted, and clock, files and tasks are the real ones
-/// again.
+/// Ends the simulation on this thread when it is dropped: the simulated disks are deleted, and clock, files
+/// and tasks are the real ones again.
 #[derive(Debug)]
 #[must_use = "the simulated world ends when this is dropped"]
 pub struct InstalledWorld(std::marker::PhantomData<Rc<()>>);

@@ -40,8 +40,8 @@ pub struct LostPlace {
     pub all_slots_known: bool,
     /// Keys that can still be read at the place.
     pub keys: Keys,
-    /// When the last sound record before the place was written, and the first one after it; milliseconds since 1970.
-    /// `None` when there is no such record.
+    /// When the last sound record before the place was written, and the first one after it; milliseconds
+    /// since 1970. `None` when there is no such record.
     pub written_ms: (Option<u64>, Option<u64>),
 }
 
@@ -74,7 +74,8 @@ pub struct LostImage {
 pub struct Losses {
     /// Places with records that cannot be read.
     pub places: Vec<LostPlace>,
-    /// Slots that are empty afterwards. With [`RecordsAfterGap::Apply`] they have only what was written since their last image.
+    /// Slots that are empty afterwards. With [`RecordsAfterGap::Apply`] they have only what was written since
+    /// their last image.
     pub images: BTreeMap<SlotId, LostImage>,
     /// Slots with records that were left out.
     pub slots: BTreeMap<SlotId, SlotWithGap>,

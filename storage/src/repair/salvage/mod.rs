@@ -1,23 +1,24 @@
-//! Recovers the sound part of a damaged log that no other member of the shard can repair. The losses are reported
-//! first; then the sound part can be made the node's data.
+//! Recovers the sound part of a damaged log that no other member of the shard can repair. The losses are
+//! reported first; then the sound part can be made the node's data.
 //!
-//! The rule applies to each slot separately: **a slot's records are applied up to the first missing one**, counted from
-//! its newest image. Its later records may be sound, but they are left out, because they change a state that is not
-//! known any more. Examples are a list without an element that was pushed before, and a key that was renamed meanwhile.
-//! Slots without missing records lose nothing. The records that are left out remain readable in the log that is set
-//! aside. With few and large slots an operator may want these records nevertheless ([`RecordsAfterGap::Apply`]): then only the
-//! keys that a lost record changed are doubtful.
+//! The rule applies to each slot separately: **a slot's records are applied up to the first missing one**,
+//! counted from its newest image. Its later records may be sound, but they are left out, because they change
+//! a state that is not known any more. Examples are a list without an element that was pushed before, and a
+//! key that was renamed meanwhile. Slots without missing records lose nothing. The records that are left out
+//! remain readable in the log that is set aside. With few and large slots an operator may want these records
+//! nevertheless ([`RecordsAfterGap::Apply`]): then only the keys that a lost record changed are doubtful.
 //!
-//! A slot whose newest image is damaged begins empty. If the log still has the slot's first record, the slot is complete again.
+//! A slot whose newest image is damaged begins empty. If the log still has the slot's first record, the slot
+//! is complete again.
 //!
-//! Afterwards images are made of every slot, and a new log begins far beyond the old one's end, so that no other member
-//! takes it for the continuation of its own log: each member copies everything anew. In a cluster the new log begins
-//! without an epoch, so that a member that has records wins an election.
+//! Afterwards images are made of every slot, and a new log begins far beyond the old one's end, so that no
+//! other member takes it for the continuation of its own log: each member copies everything anew. In a
+//! cluster the new log begins without an epoch, so that a member that has records wins an election.
 //!
-//! The work may be interrupted. Each image states up to which record of the old log it goes, so the images fit the old
-//! log as long as the new one does not exist. The next start then finds the damage again, or continues normally if the
-//! log was repaired meanwhile. Once the first segment of the new log exists, the old log is given up, and another
-//! salvage only completes the work.
+//! The work may be interrupted. Each image states up to which record of the old log it goes, so the images
+//! fit the old log as long as the new one does not exist. The next start then finds the damage again, or
+//! continues normally if the log was repaired meanwhile. Once the first segment of the new log exists, the
+//! old log is given up, and another salvage only completes the work.
 
 /// What is lost.
 mod losses;
@@ -53,8 +54,8 @@ use crate::slot_images::{LoadIntoSlots, SlotImages};
 use crate::slots::Slots;
 use replay::SalvageReplay;
 
-/// The new log begins this many epochs after the newest known one, because each start of a node without a cluster may
-/// have begun an epoch.
+/// The new log begins this many epochs after the newest known one, because each start of a node without a
+/// cluster may have begun an epoch.
 const EPOCHS_LEFT_OUT: u64 = 1 << 10;
 
 /// Why the sound part of the data cannot be recovered.
@@ -74,7 +75,8 @@ pub enum SalvageError {
     /// The index of the images cannot be used.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
-    /// A segment is not damaged, but cannot be used: it belongs to another log, is of a newer version, or cannot be read.
+    /// A segment is not damaged, but cannot be used: it belongs to another log, is of a newer version, or
+    /// cannot be read.
     #[error(transparent)]
     Segment(#[from] RepairError),
     /// As `Segment`, found while the records were read.
@@ -106,10 +108,12 @@ pub struct Salvage {
 }
 
 impl Salvage {
-    /// Reads everything that can be read of a stopped node's data, and finds what is lost. Does not change the data.
+    /// Reads everything that can be read of a stopped node's data, and finds what is lost. Does not change
+    /// the data.
     ///
     /// # Errors
-    /// When the directory is in use, or its data were never complete, or a file cannot be read for another reason than damage.
+    /// When the directory is in use, or its data were never complete, or a file cannot be read for another
+    /// reason than damage.
     pub fn examine(root: &Path, load_threads: usize, later: RecordsAfterGap) -> Result<Self, SalvageError> {
         let directory = Arc::new(DataDir::open_offline(root)?);
         let identity = directory.identity();
@@ -142,7 +146,8 @@ impl Salvage {
             segments.iter().flat_map(|segment| segment.header.history.iter().map(|(epoch, _)| *epoch));
         let of_images = manifest.rows().rows.into_values().map(|row| row.epoch);
         let epoch = of_log.chain(of_images).max().unwrap_or_default();
-        // Taken from the file names, because an empty segment behind one that was being written counts as never used.
+        // Taken from the file names, because an empty segment behind one that was being written counts as
+        // never used.
         let names = files::list(&directory.wal());
         let names = names.map_err(|source| SalvageError::Io { path: directory.wal(), source })?;
         if let Some(newest) = names.iter().filter_map(|name| lsn_of_name(name)).max()
@@ -179,8 +184,8 @@ impl Salvage {
                     "the whole log is missing",
                 );
             }
-            // A segment is sealed only when its successor exists, so a sealed last segment means that newer ones are missing. A segment that
-            // has lost its header and all records was in use, too.
+            // A segment is sealed only when its successor exists, so a sealed last segment means that newer
+            // ones are missing. A segment that has lost its header and all records was in use, too.
             Some(last)
                 if last.sealed_end.is_some()
                     || end < known_end
@@ -230,7 +235,8 @@ impl Salvage {
         self.slots.key_count()
     }
 
-    /// Makes the recovered data the node's data, durably. Returns where the old log is kept; `None` when there was none.
+    /// Makes the recovered data the node's data, durably. Returns where the old log is kept; `None` when
+    /// there was none.
     ///
     /// # Errors
     /// When the disk fails. The directory is then as damaged as before, and the salvage can be repeated.
@@ -241,8 +247,8 @@ impl Salvage {
         let source = Source { slots, directory, covered: manifest.covered_lsn(), epoch: *epoch };
         Checkpointer::new(manifest.clone(), PassSettings::default()).run(&source)?;
         let (wal, identity) = (directory.wal(), directory.identity());
-        // Without a cluster the node begins epochs by itself. The next one has to be above those that the lost records
-        // may have had, or fencing tokens would be repeated.
+        // Without a cluster the node begins epochs by itself. The next one has to be above those that the
+        // lost records may have had, or fencing tokens would be repeated.
         let above = Epoch(((epoch.0 >> 32) + EPOCHS_LEFT_OUT) << 32);
         let history = if identity.in_group { Vec::new() } else { vec![(above, Lsn(beginning.0 - 1))] };
         let header = SegmentHeader { shard: identity.shard, first_lsn: *beginning, history };
@@ -253,7 +259,8 @@ impl Salvage {
     }
 }
 
-/// Loads every image that can be read. Returns the slots with damaged images and the reason; these slots are left empty.
+/// Loads every image that can be read. Returns the slots with damaged images and the reason; these slots are
+/// left empty.
 fn load_sound(
     manifest: &Manifest,
     threads: usize,
@@ -275,7 +282,8 @@ fn load_sound(
     Ok(damaged)
 }
 
-/// Gives a checkpoint pass access to the recovered slots. The pass does not change how much of the old log counts as covered.
+/// Gives a checkpoint pass access to the recovered slots. The pass does not change how much of the old log
+/// counts as covered.
 struct Source<'s> {
     slots: &'s Slots,
     directory: &'s DataDir,

@@ -18,7 +18,8 @@ pub enum RecordsAfterGap {
     /// Leave them out: the slot then has a state that it really had once.
     #[default]
     LeaveOut,
-    /// Apply them as far as possible: a key that a lost record changed may then have a value that it never had.
+    /// Apply them as far as possible: a key that a lost record changed may then have a value that it never
+    /// had.
     Apply,
 }
 
@@ -33,7 +34,8 @@ pub(super) struct SalvageReplay<'s> {
     losses: Losses,
     /// The first records of a group that is not complete yet.
     group: Vec<HeldRecord>,
-    /// Records of groups in which something is missing. They are applied when the next record of their slot follows directly on them.
+    /// Records of groups in which something is missing. They are applied when the next record of their slot
+    /// follows directly on them.
     broken: BTreeMap<SlotId, Vec<HeldRecord>>,
     newest_ms: BTreeMap<SlotId, u64>,
     last_ms: Option<u64>,
@@ -138,8 +140,8 @@ impl<'s> SalvageReplay<'s> {
         // The log may end within a group, as after any crash. That command was not acknowledged.
         self.group.clear();
         for (slot, held) in std::mem::take(&mut self.broken) {
-            // The slot has no later record. The command is known to be complete only when the damage lists its slots
-            // and this one is not among them.
+            // The slot has no later record. The command is known to be complete only when the damage lists
+            // its slots and this one is not among them.
             let is_elsewhere = |place: &LostPlace| place.all_slots_known && !place.slots.contains(&slot);
             let is_whole = self.losses.places.iter().all(is_elsewhere);
             for (lsn, bytes) in held {

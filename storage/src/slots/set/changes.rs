@@ -15,19 +15,21 @@ use crate::slots::observer::KeyEventListener;
 use crate::slots::slot::{MoveState, Slot};
 
 impl LockedSlots<'_> {
-    /// Applies the mutation and, if it changed something, adds it to the command's record. A refused mutation does nothing, and
-    /// [`LockedSlots::take_refusal`] says why: the slots are closed to commands, so only their master's log may change them, or the log's
-    /// disk has no space for the record.
+    /// Applies the mutation and, if it changed something, adds it to the command's record. A refused mutation
+    /// does nothing, and [`LockedSlots::take_refusal`] says why: the slots are closed to commands, so only
+    /// their master's log may change them, or the log's disk has no space for the record.
     ///
     /// # Panics
-    /// When the mutation contradicts the state. That is a bug: a command must read the state before it decides on a mutation.
+    /// When the mutation contradicts the state. That is a bug: a command must read the state before it
+    /// decides on a mutation.
     pub fn mutate(&mut self, mutation: &Mutation<'_>) -> Applied {
         let key = mutation.key().expect("a mutation of a key; see flush_slot");
         let position = self.position_of_key(key);
         self.mutate_at(position, mutation)
     }
 
-    /// As [`Self::mutate`], for a key that is kept in slot `id` regardless of its hash ([`DatabaseId::SYSTEM`]).
+    /// As [`Self::mutate`], for a key that is kept in slot `id` regardless of its hash
+    /// ([`DatabaseId::SYSTEM`]).
     pub fn mutate_in(&mut self, id: SlotId, mutation: &Mutation<'_>) -> Applied {
         let position = self.position(id).expect("a command touches only the slots it holds");
         self.mutate_at(position, mutation)
@@ -42,7 +44,8 @@ impl LockedSlots<'_> {
         self.mutate_at(position, &Mutation::FlushSlot)
     }
 
-    /// Whether the slot's keys still belong to another shard and the command holds other slots, too; it then takes the slot as empty.
+    /// Whether the slot's keys still belong to another shard and the command holds other slots, too; it then
+    /// takes the slot as empty.
     fn is_arriving_among_others(&self, position: usize) -> bool {
         self.held[position].slot.move_state == MoveState::Arriving && self.held.len() > 1
     }
@@ -155,14 +158,15 @@ impl LockedSlots<'_> {
         }
     }
 
-    /// Whether this command may change its slots ([`Slots::close_to_commands`](super::Slots::close_to_commands)). The answer is valid
-    /// until the locks are released.
+    /// Whether this command may change its slots
+    /// ([`Slots::close_to_commands`](super::Slots::close_to_commands)). The answer is valid until the locks
+    /// are released.
     pub fn may_change(&self) -> bool {
         self.may_change
     }
 
-    /// Whether a command that only reads may store a result that it has computed: commands may change these slots, and
-    /// the log accepts records.
+    /// Whether a command that only reads may store a result that it has computed: commands may change these
+    /// slots, and the log accepts records.
     pub fn may_store_results(&self) -> bool {
         self.may_change && self.log.health() == LogHealth::Good
     }
@@ -178,12 +182,13 @@ impl LockedSlots<'_> {
         self.has_changes
     }
 
-    /// Appends the command's records to the log, all or nothing, and releases the slots. Returns the LSN for which the
-    /// reply has to wait: it covers the held slots and those that were visited, whether or not this command changed
-    /// them.
+    /// Appends the command's records to the log, all or nothing, and releases the slots. Returns the LSN for
+    /// which the reply has to wait: it covers the held slots and those that were visited, whether or not this
+    /// command changed them.
     ///
     /// # Errors
-    /// When the log cannot take the records. Memory then has changes that the log does not have, and the node must stop serving.
+    /// When the log cannot take the records. Memory then has changes that the log does not have, and the node
+    /// must stop serving.
     pub fn commit(mut self) -> Result<Lsn, AppendError> {
         if self.has_changes {
             self.append_records()?;
@@ -203,8 +208,8 @@ impl LockedSlots<'_> {
             }
             (held, records) => append_group(self.log, held, records, stamp),
         };
-        // After a failed append these changes are never committed. No reply may show them, so replies wait for an
-        // LSN that is never reached.
+        // After a failed append these changes are never committed. No reply may show them, so replies wait
+        // for an LSN that is never reached.
         let (first_lsn, newest_lsn) =
             appended.as_ref().map_or((Lsn::ZERO, Lsn(u64::MAX)), |added| (added.start, added.end));
         for (held, records) in held.iter_mut().zip(records).filter(|(_, records)| !records.is_empty()) {
@@ -239,7 +244,8 @@ fn apply_and_notify(
     Ok(applied)
 }
 
-/// Appends the records of several slots, or several records of one, as a group. Returns where in the log they are.
+/// Appends the records of several slots, or several records of one, as a group. Returns where in the log they
+/// are.
 #[cold]
 fn append_group(
     log: &Log,

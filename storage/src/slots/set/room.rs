@@ -1,4 +1,5 @@
-//! Whether the log's disk has space for what a command is about to change, and what the changes of a transaction or script take so far.
+//! Whether the log's disk has space for what a command is about to change, and what the changes of a
+//! transaction or script take so far.
 
 use holdfast_ids::SlotId;
 
@@ -9,14 +10,16 @@ use crate::mutation::Mutation;
 const STEP_BYTES: usize = 1 << 20;
 
 impl LockedSlots<'_> {
-    /// Whether the command may add this many bytes to its records. If not, it changes nothing more, and [`Self::take_refusal`] says why.
+    /// Whether the command may add this many bytes to its records. If not, it changes nothing more, and
+    /// [`Self::take_refusal`] says why.
     #[inline]
     pub(crate) fn has_room_for(&mut self, bytes: usize) -> bool {
         let uncommitted = &self.scratch.uncommitted;
         uncommitted.record_bytes + bytes <= uncommitted.room_bytes || self.finds_room_for(bytes)
     }
 
-    /// Looks at the disk, unless the command has changed something already: half of its changes would be worse than records that wait for space.
+    /// Looks at the disk, unless the command has changed something already: half of its changes would be
+    /// worse than records that wait for space.
     #[cold]
     fn finds_room_for(&mut self, bytes: usize) -> bool {
         if !self.may_refuse {
@@ -55,7 +58,8 @@ impl LockedSlots<'_> {
         self.scratch.uncommitted.record_bytes
     }
 
-    /// By how many bytes the uncommitted changes have made the data grow, as far as [`Self::count_memory`] has counted it.
+    /// By how many bytes the uncommitted changes have made the data grow, as far as [`Self::count_memory`]
+    /// has counted it.
     pub fn uncommitted_growth_bytes(&self) -> usize {
         usize::try_from(self.scratch.uncommitted.grown_bytes).unwrap_or(0)
     }

@@ -8,9 +8,11 @@ use crate::mutation::{DeleteReason, Expiry, Mutation};
 use crate::types::value_format;
 
 impl LockedSlots<'_> {
-    /// Moves the value of `from`, with its expiry, to the key `to` of a database, and replaces what that held. The keys must not be the same.
+    /// Moves the value of `from`, with its expiry, to the key `to` of a database, and replaces what that
+    /// held. The keys must not be the same.
     ///
-    /// A record concerns one slot, and a mutation one database. So a value that leaves either is in the log as a whole. In memory it is not copied.
+    /// A record concerns one slot, and a mutation one database. So a value that leaves either is in the log
+    /// as a whole. In memory it is not copied.
     pub fn move_value(&mut self, from: &[u8], (database, to): (DatabaseId, &[u8])) {
         if self.are_together(from, (database, to)) {
             self.mutate(&Mutation::Rename { from: from.into(), to: to.into() });
@@ -43,7 +45,8 @@ impl LockedSlots<'_> {
         self.database = here;
     }
 
-    /// Copies the value of `from`, with its expiry, to the key `to` of a database, and replaces what that held. The keys must not be the same.
+    /// Copies the value of `from`, with its expiry, to the key `to` of a database, and replaces what that
+    /// held. The keys must not be the same.
     pub fn copy_value(&mut self, from: &[u8], (database, to): (DatabaseId, &[u8])) {
         if self.are_together(from, (database, to)) {
             self.mutate(&Mutation::Copy { from: from.into(), to: to.into() });

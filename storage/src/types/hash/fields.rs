@@ -1,4 +1,5 @@
-//! The fields of a large hash: a table of blocks. Each block holds a field, its value and, if the field expires, its expiry.
+//! The fields of a large hash: a table of blocks. Each block holds a field, its value and, if the field
+//! expires, its expiry.
 //!
 //! ```text
 //! block = length of the name × 2 + 1 if it expires (LEB128) | expiry u64, if any | name | value

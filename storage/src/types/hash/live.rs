@@ -1,5 +1,5 @@
-//! A hash as clients see it at a given time. Fields whose expiry has passed stay in the hash until they are deleted; this
-//! view leaves them out.
+//! A hash as clients see it at a given time. Fields whose expiry has passed stay in the hash until they are
+//! deleted; this view leaves them out.
 
 use super::Hash;
 
@@ -21,7 +21,8 @@ impl Hash {
 }
 
 impl<'h> LiveHash<'h> {
-    /// Whether the hash has expired fields that are not deleted yet. The more there are, the more [`Self::random`] costs.
+    /// Whether the hash has expired fields that are not deleted yet. The more there are, the more
+    /// [`Self::random`] costs.
     pub fn has_expired(self) -> bool {
         self.now_ms.is_some()
     }

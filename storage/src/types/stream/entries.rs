@@ -1,7 +1,9 @@
-//! A stream's entries, in the order of their IDs. They are kept in nodes of up to 100 entries or a few kilobytes, and a tree
-//! finds a node by its ID, which is that of the first entry that was added to it. [`super::node`] has the form of a node.
+//! A stream's entries, in the order of their IDs. They are kept in nodes of up to 100 entries or a few
+//! kilobytes, and a tree finds a node by its ID, which is that of the first entry that was added to it.
+//! [`super::node`] has the form of a node.
 //!
-//! Nodes are shared with a copy that is being made of the stream. A shared node is copied before it is changed.
+//! Nodes are shared with a copy that is being made of the stream. A shared node is copied before it is
+//! changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -71,8 +73,8 @@ impl Entries {
     fn shrink_last_node(&mut self) {
         let Some(mut last) = self.nodes.last_entry() else { return };
         self.memory -= memory_of(last.get());
-        // The copy of a vector has no spare memory. The vector itself cannot be shrunk: the allocator leaves a block that
-        // shrinks by less than half as large as it is.
+        // The copy of a vector has no spare memory. The vector itself cannot be shrunk: the allocator leaves
+        // a block that shrinks by less than half as large as it is.
         let exact = Node::clone(last.get());
         self.memory += memory_of(&exact);
         *last.get_mut() = Arc::new(exact);
@@ -187,8 +189,8 @@ impl Entries {
         before + node.entries(base).take_while(|entry| entry.id < id).count()
     }
 
-    /// Number of entries in the first nodes: as many whole nodes as have at most `most` entries together, and only such with
-    /// entries before `kept`.
+    /// Number of entries in the first nodes: as many whole nodes as have at most `most` entries together, and
+    /// only such with entries before `kept`.
     pub(crate) fn count_in_whole_nodes(&self, most: u64, kept: Option<StreamId>) -> usize {
         let mut count = 0;
         for (base, node) in &self.nodes {

@@ -1,5 +1,5 @@
-//! A stream's consumer groups. A group knows how far it has read, its consumers, and its pending entries: those that were
-//! delivered and are not acknowledged yet.
+//! A stream's consumer groups. A group knows how far it has read, its consumers, and its pending entries:
+//! those that were delivered and are not acknowledged yet.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,8 +32,9 @@ struct Delivered {
 /// A consumer of a group.
 pub struct Consumer {
     name: Box<[u8]>,
-    /// When the consumer last asked for entries (`seen_ms`) and last got some (`active_ms`). These times only tell an
-    /// operator which consumers are alive. They are not part of the state, and replicas do not follow them.
+    /// When the consumer last asked for entries (`seen_ms`) and last got some (`active_ms`). These times only
+    /// tell an operator which consumers are alive. They are not part of the state, and replicas do not follow
+    /// them.
     seen_ms: AtomicU64,
     pub(super) active_ms: AtomicU64,
     pending: RankTree<StreamId>,
@@ -175,7 +176,8 @@ impl Group {
         size_of::<Self>() + self.pending.memory_bytes() + of_consumers + self.consumers_memory
     }
 
-    /// The number of the consumer with this name, and whether it is new: a consumer that does not exist is added.
+    /// The number of the consumer with this name, and whether it is new: a consumer that does not exist is
+    /// added.
     pub(super) fn get_or_add_consumer(&mut self, name: &[u8], now_ms: u64) -> (u32, bool) {
         if let Some(&number) = self.numbers.get(name) {
             return (number, false);

@@ -1,5 +1,6 @@
-//! FORMAT: a stream as items of the value format, each small enough to be in memory beside the stream. The items may be
-//! passed on in parts. The counters come first, and an item that names a group comes after that group.
+//! FORMAT: a stream as items of the value format, each small enough to be in memory beside the stream. The
+//! items may be passed on in parts. The counters come first, and an item that names a group comes after that
+//! group.
 //!
 //! ```text
 //! item     = tag u8 | contents                                all numbers little endian
@@ -153,8 +154,8 @@ impl Stream {
         }
     }
 
-    /// Adds an item to the stream; `false` when it is not a valid item, or does not fit the stream. Pending entries may have
-    /// been added in part then.
+    /// Adds an item to the stream; `false` when it is not a valid item, or does not fit the stream. Pending
+    /// entries may have been added in part then.
     pub(crate) fn add_item(&mut self, item: &[u8]) -> bool {
         let Some((tag, contents)) = item.split_first() else { return false };
         let mut reader = Reader(contents);

@@ -96,8 +96,8 @@ impl Stream {
         self.entries.last()
     }
 
-    /// Number of entries at the front that trimming removes. With `nodes_up_to` only whole nodes are removed, and no more
-    /// entries than this limit; 0 means no limit.
+    /// Number of entries at the front that trimming removes. With `nodes_up_to` only whole nodes are removed,
+    /// and no more entries than this limit; 0 means no limit.
     pub fn excess(&self, keep: Keep, nodes_up_to: Option<u64>) -> u64 {
         let length = self.len() as u64;
         let excess = match keep {
@@ -124,7 +124,8 @@ impl Stream {
         self.groups.iter().map(|(name, group)| (&**name, group))
     }
 
-    /// Whether `from` or a later entry was deleted one by one. Then the number of entries cannot be found by subtraction.
+    /// Whether `from` or a later entry was deleted one by one. Then the number of entries cannot be found by
+    /// subtraction.
     fn has_holes_from(&self, from: StreamId) -> bool {
         let deleted = self.counters.max_deleted;
         !self.is_empty() && deleted != StreamId::MIN && self.first_entry_id() <= deleted && from <= deleted
@@ -146,7 +147,8 @@ impl Stream {
         }
     }
 
-    /// The new [`Group::entries_read`] of a group that has read `entries_read` entries and is now given the entry `id`.
+    /// The new [`Group::entries_read`] of a group that has read `entries_read` entries and is now given the
+    /// entry `id`.
     pub fn read_after(&self, entries_read: Option<u64>, id: StreamId) -> Option<u64> {
         match entries_read {
             Some(read) if !self.has_holes_from(id) => Some(read + 1),
@@ -170,7 +172,8 @@ impl Stream {
         size_of::<Self>() + self.entries.memory_bytes() + self.groups_memory
     }
 
-    /// Adds an entry. `false` when its ID is not greater than all before it, or it has no fields; then nothing is changed.
+    /// Adds an entry. `false` when its ID is not greater than all before it, or it has no fields; then
+    /// nothing is changed.
     pub(crate) fn add<P: AsRef<[u8]>>(&mut self, id: StreamId, pairs: &[(P, P)]) -> bool {
         if id <= self.counters.last_id || pairs.is_empty() {
             return false;
@@ -199,7 +202,8 @@ impl Stream {
         fits
     }
 
-    /// Sets the counters; `false` when there are entries after the new `last_id`, and then nothing is changed.
+    /// Sets the counters; `false` when there are entries after the new `last_id`, and then nothing is
+    /// changed.
     pub(crate) fn set_counters(&mut self, counters: Counters) -> bool {
         let fits = counters.last_id >= self.last_entry_id();
         if fits {
@@ -242,13 +246,14 @@ impl Stream {
         self.change_group(group, |group| group.get_or_add_consumer(consumer, now_ms).1)
     }
 
-    /// Removes a consumer from the group; `false` when it did not exist. `None` when the group does not exist.
+    /// Removes a consumer from the group; `false` when it did not exist. `None` when the group does not
+    /// exist.
     pub(crate) fn remove_consumer(&mut self, group: &[u8], consumer: &[u8]) -> Option<bool> {
         self.change_group(group, |group| group.remove(consumer))
     }
 
-    /// Delivers the entries after the group's last one, up to `upto`, to the consumer, which has to acknowledge them.
-    /// Returns their number; `None` when the group does not exist.
+    /// Delivers the entries after the group's last one, up to `upto`, to the consumer, which has to
+    /// acknowledge them. Returns their number; `None` when the group does not exist.
     pub(crate) fn deliver(
         &mut self,
         group: &[u8],
@@ -265,8 +270,8 @@ impl Stream {
         Some(ids.len())
     }
 
-    /// Makes these entries pending for the consumer. Each comes with its number of deliveries, the last of which was at
-    /// `at_ms`. `None` when the group does not exist.
+    /// Makes these entries pending for the consumer. Each comes with its number of deliveries, the last of
+    /// which was at `at_ms`. `None` when the group does not exist.
     pub(crate) fn claim(
         &mut self,
         group: &[u8],

@@ -1,5 +1,6 @@
-//! A node of a stream: some consecutive entries in one run of bytes. The names of the fields stand at its beginning, with the
-//! values of the first entry. So an entry with the same fields stores only values, and only those that differ.
+//! A node of a stream: some consecutive entries in one run of bytes. The names of the fields stand at its
+//! beginning, with the values of the first entry. So an entry with the same fields stores only values, and
+//! only those that differ.
 //!
 //! ```text
 //! node  = number of fields | (name, value)…   entry…            each number in LEB128, each name after its length
@@ -9,8 +10,8 @@
 //!         1 | 0 | ms | seq: any other
 //! ```
 //!
-//! The expected ID is the next one after that of the entry before; for the first entry it is the node's own. `ms` counts from
-//! it. [`super::values`] has the form of a value.
+//! The expected ID is the next one after that of the entry before; for the first entry it is the node's own.
+//! `ms` counts from it. [`super::values`] has the form of a value.
 
 use std::ops::Range;
 
@@ -19,8 +20,8 @@ use super::values::{FieldValue, Stored, most_bytes, put_first, put_value};
 use crate::types::limits::{STREAM_NODE_MAX_BYTES, STREAM_NODE_MAX_ENTRIES};
 use crate::types::packed::{put_length, take_length};
 
-/// Longest value of the first entry that the node keeps. Longer ones are seldom repeated, and would stay after their entry is
-/// deleted.
+/// Longest value of the first entry that the node keeps. Longer ones are seldom repeated, and would stay
+/// after their entry is deleted.
 const FIRST_VALUE_MAX: usize = 64;
 /// Up to this distance an ID has a short form.
 const NEAR_MS: u64 = u32::MAX as u64;
@@ -105,7 +106,8 @@ fn put_item(bytes: &mut Vec<u8>, item: &[u8]) {
     bytes.extend_from_slice(item);
 }
 
-/// Writes the number to all of these bytes. [`take_number`] reads it, although it may take more bytes than it needs.
+/// Writes the number to all of these bytes. [`take_number`] reads it, although it may take more bytes than it
+/// needs.
 fn fill_with_number(bytes: &mut [u8], mut number: usize) {
     let Some((last, others)) = bytes.split_last_mut() else { return };
     for byte in others {
@@ -203,11 +205,12 @@ impl Node {
             && is_below(self.len(), STREAM_NODE_MAX_ENTRIES.get())
     }
 
-    /// Adds an entry at the end. `expected` is the ID after the last entry's; in an empty node it is the node's ID.
+    /// Adds an entry at the end. `expected` is the ID after the last entry's; in an empty node it is the
+    /// node's ID.
     pub(super) fn add<P: AsRef<[u8]>>(&mut self, expected: StreamId, id: StreamId, pairs: &[(P, P)]) {
         let has_own_names = !self.has_names_of(pairs);
-        // How many bytes the values take is known only when they are written. So the length gets as many bytes as the greatest
-        // possible one needs.
+        // How many bytes the values take is known only when they are written. So the length gets as many
+        // bytes as the greatest possible one needs.
         let mut most = ID_BYTES_MAX;
         for (name, value) in pairs {
             most += most_bytes(value.as_ref().len());
@@ -252,7 +255,8 @@ impl Node {
         }
     }
 
-    /// Makes room for this many bytes in all. The capacity doubles each time, but does not pass the size of a full node.
+    /// Makes room for this many bytes in all. The capacity doubles each time, but does not pass the size of a
+    /// full node.
     fn reserve(&mut self, needed: usize) {
         if needed > self.bytes.capacity() {
             let full = match STREAM_NODE_MAX_BYTES.get() {

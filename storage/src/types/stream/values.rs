@@ -1,5 +1,5 @@
-//! The values of a stream's entries, as they stand in a node. A value that the node's first entry had, too, takes one byte.
-//! Numbers, dates and times take half a byte for each character.
+//! The values of a stream's entries, as they stand in a node. A value that the node's first entry had, too,
+//! takes one byte. Numbers, dates and times take half a byte for each character.
 //!
 //! ```text
 //! value = 0                          the first value of this field in the node
@@ -53,8 +53,8 @@ pub(super) fn put_first(bytes: &mut Vec<u8>) {
     bytes.push(0);
 }
 
-/// The text with two characters in each byte; `None` when it is too long, too short to gain, or has a character that is not
-/// in the alphabet.
+/// The text with two characters in each byte; `None` when it is too long, too short to gain, or has a
+/// character that is not in the alphabet.
 fn pack(text: &[u8]) -> Option<[u8; PACKED_MAX / 2]> {
     let place = |character: u8| PLACES[usize::from(character)];
     // Most words are recognised by their first character.

@@ -95,8 +95,8 @@ impl Connection {
                 Ok(count) => {
                     self.filled += count;
                     self.answer(&mut on_answer)?;
-                    // The read did not fill the buffer, so the socket is empty. Its next bytes cause an event of their
-                    // own.
+                    // The read did not fill the buffer, so the socket is empty. Its next bytes cause an event
+                    // of their own.
                     if count < room {
                         return Ok(());
                     }

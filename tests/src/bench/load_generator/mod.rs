@@ -1,9 +1,10 @@
-//! Our own load generator: one thread, one epoll. In a closed loop, a client sends its next request when it has its answer. In
-//! an open loop, requests are due at a fixed rate, whether the server is ready or not. Their latency counts from when they were
-//! due, so that a stall of the server shows in every request that was due during the stall, not only in one.
+//! Our own load generator: one thread, one epoll. In a closed loop, a client sends its next request when it
+//! has its answer. In an open loop, requests are due at a fixed rate, whether the server is ready or not.
+//! Their latency counts from when they were due, so that a stall of the server shows in every request that
+//! was due during the stall, not only in one.
 //!
-//! An open class is a pool of connections. A request that is due takes an idle connection, or waits until one is idle. Modules
-//! in layer order, lowest first.
+//! An open class is a pool of connections. A request that is due takes an idle connection, or waits until one
+//! is idle. Modules in layer order, lowest first.
 
 /// Requests as bytes, numbers filled in.
 pub mod template;

@@ -22,8 +22,8 @@ pub struct Interval {
 pub struct Outcome {
     /// From the first request to the last answer.
     pub elapsed: Duration,
-    /// CPU time of the generator's thread. When it is nearly as long as `elapsed`, the generator limits the rate, not the
-    /// server.
+    /// CPU time of the generator's thread. When it is nearly as long as `elapsed`, the generator limits the
+    /// rate, not the server.
     pub busy: Duration,
     /// Latencies in nanoseconds, by kind of request.
     pub kinds: Vec<Histogram<u64>>,

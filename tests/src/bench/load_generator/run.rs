@@ -278,8 +278,8 @@ mod tests {
     #[test]
     fn an_open_loop_measures_latency_from_when_a_request_was_due() {
         let template = Template::of(&["PING"]);
-        // 1,000 requests a second over two connections, and a pause of 0.2 s: about 200 requests are due during the pause, not
-        // only the two that have been sent.
+        // 1,000 requests a second over two connections, and a pause of 0.2 s: about 200 requests are due
+        // during the pause, not only the two that have been sent.
         let mut classes = [pings(2, 1, Pace::Open(1000.0), &template)];
         let port = echo(Some((50, Duration::from_millis(200))));
         let outcome = run(port, 1, &mut classes, Until::Requests(500)).unwrap();

@@ -1,4 +1,5 @@
-//! Requests as bytes. A run of `#` in a word is a placeholder for a number, which is written with leading zeros.
+//! Requests as bytes. A run of `#` in a word is a placeholder for a number, which is written with leading
+//! zeros.
 
 use holdfast_tests::client::encode;
 
@@ -22,7 +23,8 @@ impl Template {
         Self { bytes, placeholders }
     }
 
-    /// Appends the request with this number in all placeholders. A placeholder that is too narrow gets the last digits.
+    /// Appends the request with this number in all placeholders. A placeholder that is too narrow gets the
+    /// last digits.
     pub fn write(&self, out: &mut Vec<u8>, number: u64) {
         let start = out.len();
         out.extend_from_slice(&self.bytes);

@@ -1,5 +1,6 @@
-//! Part of a section: how the write rate of a partitioned sorted set grows with the number of masters. All masters share the cores of one machine, so
-//! the rate itself cannot grow here. The CPU time of each master is measured, and the rate of masters with cores of their own is calculated from it.
+//! Part of a section: how the write rate of a partitioned sorted set grows with the number of masters. All
+//! masters share the cores of one machine, so the rate itself cannot grow here. The CPU time of each master
+//! is measured, and the rate of masters with cores of their own is calculated from it.
 
 use std::time::Duration;
 
@@ -15,11 +16,12 @@ use crate::statistics::short;
 
 /// The measured numbers of masters. With each of them all masters have equally many of the 60 parts.
 const MASTERS: [usize; 5] = [1, 2, 3, 4, 6];
-/// Clients of each master. Masters that share a core take turns, and each turn begins with cold caches. The fewer clients there are, the fewer
-/// requests share that cost, which masters with cores of their own do not have.
+/// Clients of each master. Masters that share a core take turns, and each turn begins with cold caches. The
+/// fewer clients there are, the fewer requests share that cost, which masters with cores of their own do not
+/// have.
 const CLIENTS: usize = 200;
-/// How long each load lasts, whatever the scale. The kernel counts CPU time in steps of 10 ms. In a much shorter time, six masters that share two
-/// cores would use only a few of them each.
+/// How long each load lasts, whatever the scale. The kernel counts CPU time in steps of 10 ms. In a much
+/// shorter time, six masters that share two cores would use only a few of them each.
 const LENGTH: Duration = Duration::from_secs(3);
 
 /// Measures ZADD and ZINCRBY with each number of masters, and on an ordinary set in one redis-server.
@@ -99,8 +101,8 @@ fn write(board: &Board, count: u64) -> Result<Measured> {
             entrance.template(&["ZADD", "board", "#########", "member:#########"]),
             entrance.template(&["ZINCRBY", "board", "1", "member:#########"]),
         ];
-        // Each entrance needs a random sequence of its own. With the same one, most ZADDs would find the score that another entrance has just set,
-        // and would change nothing.
+        // Each entrance needs a random sequence of its own. With the same one, most ZADDs would find the
+        // score that another entrance has just set, and would change nothing.
         let mut rng = fastrand::Rng::with_seed(number as u64 + 1);
         let next = Box::new(|out: &mut Vec<u8>| {
             templates[rng.usize(..templates.len())].write(out, rng.u64(..count));

@@ -1,5 +1,5 @@
-//! Section about partitioned sorted sets: one of 20 M members over three masters, beside an ordinary one in one redis-server; and how the write rate
-//! grows with the number of masters.
+//! Section about partitioned sorted sets: one of 20 M members over three masters, beside an ordinary one in
+//! one redis-server; and how the write rate grows with the number of masters.
 
 use anyhow::Result;
 

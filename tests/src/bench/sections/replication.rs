@@ -41,7 +41,8 @@ fn measure_in_sync(context: &SectionContext<'_>) -> Result<Findings> {
     };
     let redis =
         || Shard::start(context, &Launch::of(Kind::Redis).at(CoreChoice::BothCores), CoreChoice::BothCores);
-    // redis-server replicates in the same way with and without WAIT, so one pair of processes serves both variants.
+    // redis-server replicates in the same way with and without WAIT, so one pair of processes serves both
+    // variants.
     let (in_sync, local, plain) = (holdfast("in-sync")?, holdfast("local")?, redis()?);
     let shards = [&in_sync, &local, &plain, &plain];
     let set = set_request();

@@ -1,5 +1,6 @@
-//! A client that deletes partitioned sorted sets, and goes on using each by its other name. Until the parts are deleted, the set answers as
-//! before. From then on every command is refused. Never may the set look as if it had fewer members.
+//! A client that deletes partitioned sorted sets, and goes on using each by its other name. Until the parts
+//! are deleted, the set answers as before. From then on every command is refused. Never may the set look as
+//! if it had fewer members.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -22,7 +23,8 @@ pub struct DeletedSets {
 }
 
 impl DeletedSets {
-    /// Makes sets and deletes them until the clients are stopped. All of them have the same first name, one after the other.
+    /// Makes sets and deletes them until the clients are stopped. All of them have the same first name, one
+    /// after the other.
     pub async fn run_client(self: Rc<Self>, mut caller: Caller, progress: Rc<Progress>) {
         let name = Application::DeletedSets.tag();
         for number in 0_u32.. {

@@ -1,5 +1,5 @@
-//! Events in a stream that a group of consumers reads. Each event goes to one consumer, which acknowledges it, or leaves it for
-//! another one to take over.
+//! Events in a stream that a group of consumers reads. Each event goes to one consumer, which acknowledges
+//! it, or leaves it for another one to take over.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

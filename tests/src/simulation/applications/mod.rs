@@ -1,5 +1,6 @@
-//! What applications do with holdfast besides reading and writing: workers that wait for jobs, scripts, events that a group reads, locks
-//! with tokens, messages, a partitioned sorted set. At the end, each application checks that nothing forbidden has happened.
+//! What applications do with holdfast besides reading and writing: workers that wait for jobs, scripts,
+//! events that a group reads, locks with tokens, messages, a partitioned sorted set. At the end, each
+//! application checks that nothing forbidden has happened.
 
 /// The hash tag of an application's keys, and how reports name it.
 mod application;
@@ -122,8 +123,8 @@ impl Simulation {
         tasks.into_iter().enumerate().for_each(|(index, task)| self.start_client(index, task));
     }
 
-    /// Reads what the applications have left, after their clients have ended, and compares it with what the clients
-    /// saw.
+    /// Reads what the applications have left, after their clients have ended, and compares it with what the
+    /// clients saw.
     ///
     /// # Errors
     /// What is wrong, one line per application.

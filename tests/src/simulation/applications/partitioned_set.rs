@@ -1,5 +1,5 @@
-//! Clients of one partitioned sorted set, which has several names on several masters. Each command goes through one of them. The members are of
-//! three kinds:
+//! Clients of one partitioned sorted set, which has several names on several masters. Each command goes
+//! through one of them. The members are of three kinds:
 //!
 //! | members | scores | what clients do with them |
 //! |---|---|---|
@@ -142,7 +142,8 @@ impl PartitionedSet {
         client.progress.end_client();
     }
 
-    /// Checks the histories of the registers and of the jobs, and that all parts agree on the ranks now that nothing changes.
+    /// Checks the histories of the registers and of the jobs, and that all parts agree on the ranks now that
+    /// nothing changes.
     pub async fn judge(self: Rc<Self>, mut caller: Caller) -> Verdict {
         let (names, mut complaints) = (self.names.borrow().clone(), self.complaints.borrow().clone());
         let (Some(one), Some(other)) = (names.first(), names.last()) else { return (complaints, 0) };

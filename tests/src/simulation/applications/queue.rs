@@ -1,5 +1,5 @@
-//! Workers that wait for jobs. Most jobs are moved to a list of the worker (BLMOVE) until they are finished, so that a lost answer does
-//! not lose a job. Some are taken off their list at once (BLPOP).
+//! Workers that wait for jobs. Most jobs are moved to a list of the worker (BLMOVE) until they are finished,
+//! so that a lost answer does not lose a job. Some are taken off their list at once (BLPOP).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

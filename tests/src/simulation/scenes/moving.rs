@@ -1,4 +1,5 @@
-//! What happens in the directed runs in which slots move to other shards, or replicas would move to other masters.
+//! What happens in the directed runs in which slots move to other shards, or replicas would move to other
+//! masters.
 
 use std::time::Duration;
 
@@ -50,7 +51,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Begins to move all slots that clients use from one master to another, and waits until they are in this state there.
+    /// Begins to move all slots that clients use from one master to another, and waits until they are in this
+    /// state there.
     fn move_until(&mut self, from: usize, to: usize, state: MoveState) {
         let slots = self.used_slots(from);
         self.begin_move(from, to, &slots);
@@ -58,7 +60,8 @@ impl Simulation {
         self.run_until(STEP, is_there);
     }
 
-    /// The master `from` cannot reach the metadata leader when it wants to ask it to give slots to `to`. Before it can, its replica takes over.
+    /// The master `from` cannot reach the metadata leader when it wants to ask it to give slots to `to`.
+    /// Before it can, its replica takes over.
     pub(super) fn delay_change_of_owner(&mut self, (from, replica): (usize, usize), to: usize) {
         self.move_until(from, to, MoveState::ArrivedUndecided);
         self.set_held_between(from, LEADER, true);
@@ -70,8 +73,8 @@ impl Simulation {
         self.run_for(Duration::from_millis(3000));
     }
 
-    /// Slots move, but from the moment on when their old master has asked for that, it hears nothing from the metadata leader. It has no vote,
-    /// so the decision does not wait for it.
+    /// Slots move, but from the moment on when their old master has asked for that, it hears nothing from the
+    /// metadata leader. It has no vote, so the decision does not wait for it.
     pub(super) fn hide_change_of_owner(&mut self) -> Result<(), String> {
         for node in 0..NODES {
             self.ask(node, "CONFIG SET cluster-rebalance-masters no")?;
@@ -100,7 +103,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Moves slots after the clients have ended, and cuts the power of all machines at once when that is done.
+    /// Moves slots after the clients have ended, and cuts the power of all machines at once when that is
+    /// done.
     pub(super) fn cut_power_after_move(&mut self, load: &Load, from: usize, to: usize) -> Result<(), String> {
         load.progress.stop.set(true);
         for node in 0..NODES {
@@ -125,7 +129,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Takes a checkpoint at `to` while slots of `from` come in there. They cannot come in completely before the checkpoint is done.
+    /// Takes a checkpoint at `to` while slots of `from` come in there. They cannot come in completely before
+    /// the checkpoint is done.
     pub(super) fn take_checkpoint_during_move(&mut self, from: usize, to: usize) -> Result<(), String> {
         self.move_until(from, to, MoveState::Arriving);
         self.set_held_between(from, to, true);
@@ -142,8 +147,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// A master has no replica for 14 s; after ten, the replica of another master would come if that one had two. Then the master with the fewest
-    /// replicas, of the others, dies, and its replica has to take over.
+    /// A master has no replica for 14 s; after ten, the replica of another master would come if that one had
+    /// two. Then the master with the fewest replicas, of the others, dies, and its replica has to take over.
     pub(super) fn be_without_replica(&mut self, master: usize, replica: usize) -> Result<(), String> {
         for node in 0..NODES {
             self.ask(node, "CONFIG SET cluster-allow-replica-migration yes")?;

@@ -24,8 +24,8 @@ impl Simulation {
         self.end_copy(master, Original::Lives)
     }
 
-    /// Stops a shard, and starts it again with an older copy of its master's directory. The copy was made during the master's present start, so
-    /// only the logs show its age.
+    /// Stops a shard, and starts it again with an older copy of its master's directory. The copy was made
+    /// during the master's present start, so only the logs show its age.
     pub(super) fn restore_older_directory(&mut self, master: usize, replica: usize) {
         self.back_up(master);
         self.run_for_a_moment(300..1500);
@@ -37,8 +37,8 @@ impl Simulation {
         self.restart(replica);
     }
 
-    /// Cuts the power of a master whose disk is slow, and has its replica leave the cluster, before the master is back or just then. The replica
-    /// alone has the newest writes.
+    /// Cuts the power of a master whose disk is slow, and has its replica leave the cluster, before the
+    /// master is back or just then. The replica alone has the newest writes.
     pub(super) fn reset_last_copy(&mut self, master: usize, replica: usize) -> Result<(), String> {
         self.set_fault(&Fault::SlowSync(master, Duration::from_millis(900)), true);
         self.run_for_a_moment(1000..2000);

@@ -9,8 +9,9 @@ use loom::thread;
 use super::positions::{AckLevel, Positions};
 use super::thread_waker::{ThreadWaker, Work};
 
-/// Two threads append something and then wake the log's thread. Each may find that the other one has just woken it. A later turn of the
-/// log's thread must see what each has appended. If it missed one, the loop here would never end.
+/// Two threads append something and then wake the log's thread. Each may find that the other one has just
+/// woken it. A later turn of the log's thread must see what each has appended. If it missed one, the loop
+/// here would never end.
 pub fn no_wake_up_is_lost() {
     loom::model(|| {
         let (waker, appended) =
@@ -33,8 +34,8 @@ pub fn no_wake_up_is_lost() {
     });
 }
 
-/// Work that is asked for while the thread does something else is done afterwards, and the end of the log is not missed
-/// either.
+/// Work that is asked for while the thread does something else is done afterwards, and the end of the log is
+/// not missed either.
 pub fn a_write_out_and_the_stop_of_the_log_are_both_noticed() {
     loom::model(|| {
         let waker = Arc::new(ThreadWaker::default());
@@ -54,8 +55,8 @@ pub fn a_write_out_and_the_stop_of_the_log_are_both_noticed() {
     });
 }
 
-/// A master is deposed. It reports up to which position clients may have got replies, and then takes back the rest. A thread that
-/// released replies in the meantime must not have gone beyond that position.
+/// A master is deposed. It reports up to which position clients may have got replies, and then takes back the
+/// rest. A thread that released replies in the meantime must not have gone beyond that position.
 pub fn no_reply_is_released_beyond_the_position_that_a_deposed_master_reports() {
     loom::model(|| {
         let positions = Arc::new(Positions::default());
@@ -79,9 +80,9 @@ pub fn no_reply_is_released_beyond_the_position_that_a_deposed_master_reports() 
     });
 }
 
-/// The log is replaced by another one that begins at a higher position. A reply that was held for the old log must not be taken for a
-/// reply of the new one. So a thread that sees a position of the new log must see the truncation, too. The reply gate looks in this
-/// order (server/src/reply_gate.rs).
+/// The log is replaced by another one that begins at a higher position. A reply that was held for the old log
+/// must not be taken for a reply of the new one. So a thread that sees a position of the new log must see the
+/// truncation, too. The reply gate looks in this order (server/src/reply_gate.rs).
 pub fn a_thread_that_sees_a_position_of_a_new_log_sees_the_truncation() {
     loom::model(|| {
         let positions = Arc::new(Positions::default());
@@ -102,8 +103,8 @@ pub fn a_thread_that_sees_a_position_of_a_new_log_sees_the_truncation() {
     });
 }
 
-/// A thread that waits for a position looks at it, then sleeps until it is woken. It must be woken after every
-/// move that it did not see.
+/// A thread that waits for a position looks at it, then sleeps until it is woken. It must be woken after
+/// every move that it did not see.
 pub fn a_waiting_thread_wakes_when_a_position_moves() {
     let mut model = loom::model::Builder::new();
     // With three threads, loom tries every order in which at most this many steps interrupt another thread.

@@ -5,8 +5,8 @@ use mlua::{Lua, Table, Value};
 use super::settings::Settings;
 use crate::scripting::lua_libraries::errors::raised;
 
-/// Deepest nesting of lists and objects, whatever limit a script sets. Each open one needs a reference in Lua,
-/// which has room for a limited number.
+/// Deepest nesting of lists and objects, whatever limit a script sets. Each open one needs a reference in
+/// Lua, which has room for a limited number.
 const DEPTH_MAX: i64 = 1000;
 
 /// Decodes a JSON text.
@@ -170,7 +170,8 @@ impl Reader<'_> {
         Token::Text(text)
     }
 
-    /// Reads a `\uXXXX`, or two of them that are one character. Returns the character and the length of its text here.
+    /// Reads a `\uXXXX`, or two of them that are one character. Returns the character and the length of its
+    /// text here.
     fn unicode(&self) -> Option<(char, usize)> {
         let unit = |position: usize| {
             let digits = self.text.get(position + 2..position + 6)?;
@@ -187,8 +188,8 @@ impl Reader<'_> {
         char::decode_utf16(both).next()?.ok().map(|letter| (letter, 12))
     }
 
-    /// Reads the value that begins with this token. Keeps the open lists and objects in a vector and not on the worker's stack,
-    /// so their nesting cannot exhaust the stack.
+    /// Reads the value that begins with this token. Keeps the open lists and objects in a vector and not on
+    /// the worker's stack, so their nesting cannot exhaust the stack.
     fn value(&mut self, mut token: Token, mut position: usize) -> mlua::Result<Value> {
         let mut open: Vec<Open> = Vec::new();
         'values: loop {
@@ -219,7 +220,8 @@ impl Reader<'_> {
                 }
                 other => return Err(self.unexpected("value", &other, position)),
             };
-            // The value belongs to the innermost open list or object. If that is complete now, it is a value itself.
+            // The value belongs to the innermost open list or object. If that is complete now, it is a value
+            // itself.
             loop {
                 let Some(Open { table, next }) = open.last_mut() else { return Ok(value) };
                 match next {

@@ -8,7 +8,8 @@ use crate::scripting::lua_libraries::errors::{raised, type_name};
 use crate::scripting::lua_libraries::tables::{BYTES_MAX, list_index};
 use crate::scripting::numbers::general;
 
-/// Deepest nesting of tables, whatever limit a script sets, because each level takes some of the worker's stack.
+/// Deepest nesting of tables, whatever limit a script sets, because each level takes some of the worker's
+/// stack.
 const DEPTH_MAX: i64 = 250;
 
 enum Failure {
@@ -29,7 +30,8 @@ fn cannot(value: &Value, why: &str) -> Failure {
 /// Encodes a value as JSON.
 ///
 /// # Errors
-/// When JSON does not have such a value, the settings refuse it, tables are nested too deeply, or the text is too long.
+/// When JSON does not have such a value, the settings refuse it, tables are nested too deeply, or the text is
+/// too long.
 pub fn text(lua: &Lua, value: &Value, settings: &Settings) -> mlua::Result<Vec<u8>> {
     let mut writer = Writer { settings, out: Vec::new() };
     writer.value(value, 0).map_err(|error| match error {
@@ -140,7 +142,8 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// The length of a table that is a list. Some of its elements may be missing. `None` for other tables, and for an empty one.
+    /// The length of a table that is a list. Some of its elements may be missing. `None` for other tables,
+    /// and for an empty one.
     fn length(&self, table: &Table) -> Result<Option<usize>, Failure> {
         let (mut count, mut highest) = (0, 0);
         for pair in table.pairs::<Value, Value>() {

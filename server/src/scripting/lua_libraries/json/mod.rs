@@ -1,4 +1,5 @@
-//! `cjson`, with lua-cjson's error texts. A script's settings are valid for that script only: the next one starts with the defaults.
+//! `cjson`, with lua-cjson's error texts. A script's settings are valid for that script only: the next one
+//! starts with the defaults.
 
 mod settings;
 mod decode;

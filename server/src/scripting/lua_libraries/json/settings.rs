@@ -13,7 +13,8 @@ pub(super) enum Invalid {
 pub struct Settings {
     /// Whether a list with too many missing elements is encoded as an object. Otherwise it is refused.
     pub(super) converts_sparse: bool,
-    /// A list misses too many elements if its length is more than this many times the number of its elements. 0: never.
+    /// A list misses too many elements if its length is more than this many times the number of its elements.
+    /// 0: never.
     pub(super) sparse_ratio: i64,
     /// A list up to this length never misses too many elements.
     pub(super) sparse_safe: i64,
