@@ -254,11 +254,11 @@ choice! {
 }
 
 macro_rules! settings {
-    ($(#[doc = $meaning:literal] $field:ident: $kind:ty = $name:literal,)*) => {
+    ($($(#[doc = $meaning:literal])+ $field:ident: $kind:ty = $name:literal,)*) => {
         /// The configuration as it is now.
         #[derive(Clone, PartialEq, Debug)]
         pub struct Config {
-            $(#[doc = $meaning] pub $field: $kind,)*
+            $($(#[doc = $meaning])+ pub $field: $kind,)*
         }
 
         impl Config {
@@ -266,7 +266,7 @@ macro_rules! settings {
             pub const FIELDS: &[&str] = &[$($name,)*];
 
             /// The meaning of each field, for docs/configuration.md.
-            pub const MEANINGS: &[&str] = &[$($meaning,)*];
+            pub const MEANINGS: &[&str] = &[$(concat!($($meaning),+),)*];
 
             /// Reads all fields. `value` gives a directive's text, which was checked against the table.
             ///
