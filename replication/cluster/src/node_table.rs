@@ -122,13 +122,21 @@ impl Peer {
         self.health() == Health::Failed && !self.answered_within(now_ms, timeout_ms)
     }
 
-    /// Whether it may have a vote in the metadata group. A node that has none yet must answer. A voter keeps
-    /// its vote until it says that it cannot vote any more, a majority agrees that its process has ended, or
-    /// it is lost.
+    /// Whether it may have a vote in the metadata group. A node that has none yet must answer, or be heard by
+    /// other nodes: the path to it may be cut, and then its side of the cut needs the vote. A voter keeps its
+    /// vote until it says that it cannot vote any more, a majority agrees that its process has ended, or it
+    /// is lost.
     pub fn can_vote(&self, now_ms: u64, timeout_ms: u64) -> bool {
         let says_so = self.header.as_ref().is_none_or(|header| header.can_vote);
         let has_ended = self.failed_ms.is_some() && self.refused_ms.is_some();
-        let is_there = self.votes || (self.pong_ms.is_some() && self.health() == Health::Fine);
+        let is_there = match self.health() {
+            _ if self.votes => true,
+            Health::Fine => self.pong_ms.is_some(),
+            Health::Suspected => {
+                self.refused_ms.is_none() && now_ms.saturating_sub(self.sign_of_life_ms) <= timeout_ms / 2
+            }
+            Health::Failed => false,
+        };
         says_so && is_there && !has_ended && !self.is_lost(now_ms, timeout_ms)
     }
 

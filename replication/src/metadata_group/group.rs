@@ -207,6 +207,7 @@ impl MetadataGroup {
     /// lacks.
     pub fn on_gossip(&self, header: &Header) {
         if let Some(run) = self.run().filter(|run| run.cluster == header.cluster) {
+            run.note_heard(header.sender);
             run.feed.on_gossip(header.sender, header.registry_version);
         }
     }

@@ -79,7 +79,8 @@ async fn attempt(run: &Run, change: &LoggedChange) -> Attempt {
     if run.has_hanging_disk() {
         return ask_voters(run, change, None).await;
     }
-    let Some(leader) = run.leader() else { return ask_voters(run, change, None).await };
+    let leader = run.leader().filter(|leader| !run.has_fallen_silent(*leader));
+    let Some(leader) = leader else { return ask_voters(run, change, None).await };
     if leader == run.identity.node {
         return match run.write(change.clone()).await {
             WriteOutcome::Done(outcome, index) => Attempt::Done(outcome, index),
@@ -109,6 +110,8 @@ async fn ask_voters(run: &Run, change: &LoggedChange, unreached: Option<NodeId>)
     // A voter that does not answer may have the change, so no further one is asked then. The order is random,
     // so that the next attempt may start with another voter.
     fastrand::shuffle(&mut others);
+    // Voters that have fallen silent come last.
+    others.sort_by_key(|voter| run.has_fallen_silent(**voter));
     for &voter in others {
         match ask(run, voter, change).await {
             Attempt::Again | Attempt::Unreached => {}
@@ -137,7 +140,9 @@ async fn ask(run: &Run, member: NodeId, change: &LoggedChange) -> Attempt {
 /// this node has heard lately.
 pub async fn pass_on(run: &Run, change: &LoggedChange) -> Answer {
     let leader = run.leader().filter(|leader| *leader != run.identity.node && run.has_leader());
-    let Some(leader) = leader else { return Answer::NotLeader };
+    let Some(leader) = leader.filter(|leader| !run.has_fallen_silent(*leader)) else {
+        return Answer::NotLeader;
+    };
     match ask(run, leader, change).await {
         Attempt::Done(outcome, index) => Answer::Proposed { outcome, index },
         Attempt::Again | Attempt::Unreached => Answer::NotLeader,

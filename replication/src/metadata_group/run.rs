@@ -1,6 +1,7 @@
 //! One run of Raft: from the time this node opens, founds or joins a group until it leaves the group or
 //! stops.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use holdfast_cluster::{Change, Registry, StartClaim, Verdict};
 use holdfast_ids::{ClusterId, NodeId};
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{Raft, Vote};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -58,6 +60,8 @@ pub struct Run {
     /// What this node tells nodes outside the group, or is told itself.
     pub feed: Feed,
     publisher: Publisher,
+    /// When gossip last came from each node.
+    heard_ms: Mutex<BTreeMap<NodeId, u64>>,
     /// Dropping this aborts the tasks.
     _tasks: JoinSet<()>,
 }
@@ -117,6 +121,7 @@ impl Run {
             store,
             feed,
             publisher,
+            heard_ms: Mutex::default(),
             _tasks: tasks,
         })
     }
@@ -125,6 +130,19 @@ impl Run {
     /// The other members hear nothing from it and soon elect another leader.
     pub fn has_hanging_disk(&self) -> bool {
         self.store.busy_ms() > self.settings.patience_ms()
+    }
+
+    /// Notes gossip from a node.
+    pub fn note_heard(&self, node: NodeId) {
+        self.heard_ms.lock().insert(node, platform::now_ms());
+    }
+
+    /// Whether gossip from a node has stopped. The path to it may be cut, and then an attempt to connect
+    /// takes seconds.
+    pub fn has_fallen_silent(&self, node: NodeId) -> bool {
+        let heard_ms = self.heard_ms.lock().get(&node).copied();
+        heard_ms
+            .is_some_and(|heard_ms| platform::now_ms().saturating_sub(heard_ms) > self.settings.patience_ms())
     }
 
     /// The newest registry this node has.

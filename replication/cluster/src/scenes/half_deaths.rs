@@ -80,3 +80,14 @@ fn a_killed_master_is_replaced_although_the_path_between_two_machines_is_cut() {
         assert!(waited.is_some(), "master {master}, machine {third} reaches both others: {:?}", w.events);
     }
 }
+
+#[test]
+fn a_killed_voters_vote_goes_to_a_node_that_the_leader_hears_of_only_through_others() {
+    let mut w = three_machines(1);
+    assert_eq!((w.leader(1), w.registry(1).voters.contains(&node_id(6))), (1, false));
+    w.partition(&[1], &[6], true);
+    w.run(THREE_MACHINES_TIMEOUT_MS + 2000);
+    w.kill_process(3);
+    let has_moved = |w: &World| w.registry(1).voters.contains(&node_id(6));
+    assert!(w.run_until(3000, has_moved).is_some(), "{:?}", w.events);
+}
