@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use holdfast_tests::client::Reply;
-use holdfast_tests::cluster::{ClusterUnderTest, NODE_TIMEOUT, PATIENCE, Suite, slot_of};
+use holdfast_tests::cluster::{ClusterUnderTest, NODE_TIMEOUT, PATIENCE, Suite, redis_cli, slot_of, text_of};
 use holdfast_tests::cluster_view::{self, has_slot};
 use holdfast_tests::process::Node;
 
@@ -144,6 +144,50 @@ fn a_snapshot_of_a_lone_master_leads_only_when_an_operator_accepts_the_loss() {
         (value != "new").then(|| format!("{value}, {reply}"))
     });
     cluster.wait_until_whole();
+}
+
+#[test]
+fn voters_remember_through_their_own_restart_how_far_the_log_of_a_master_without_replicas_went() {
+    let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "remembered", 3, &["--appendfsync", "always"]);
+    let addresses = cluster.addresses();
+    let create = ["--cluster", "create", &addresses[0], &addresses[1], &addresses[2], "--cluster-yes"];
+    assert!(redis_cli(&create).status.success());
+    let key = cluster.key_served_by(0, "remembered");
+    let set = |cluster: &ClusterUnderTest, value: &str| {
+        cluster.wait_until("a write", PATIENCE, || {
+            let reply = cluster.ask(0, &["SET", &key, value]);
+            (!reply.is_ok()).then(|| reply.to_string())
+        });
+    };
+    set(&cluster, "old");
+    let (directory, snapshot) =
+        (cluster.nodes[0].directory().to_owned(), cluster.directory().join("snapshot"));
+    cluster.pause(0);
+    copy(&directory, &snapshot);
+    cluster.resume(0);
+    set(&cluster, "new");
+    let end = cluster_view::info_number(cluster.nodes[0].port, "log_durable_lsn").unwrap();
+    cluster.wait_until("the others to store how far the log goes", PATIENCE, || {
+        let stored = |node: usize| {
+            std::fs::read_to_string(cluster.directory_of(node).join("metadata/remembered-logs"))
+        };
+        let stored = [1, 2].map(|node| stored(node).unwrap_or_default());
+        stored.into_iter().find(|text| !text.contains(&format!(" {end}\n")))
+    });
+    cluster.kill9_all();
+    std::fs::remove_dir_all(&directory).unwrap();
+    std::fs::rename(&snapshot, &directory).unwrap();
+    cluster.restart_all();
+    let port = cluster.nodes[1].port.to_string();
+    cluster.wait_until("status to name the way out", PATIENCE, || {
+        assert_ne!(cluster.ask(0, &["GET", &key]).flat(), "old");
+        let shown = text_of(&Command::new(SUITE.binary).args(["status", "--port", &port]).output().unwrap());
+        (!shown.contains(&format!("holdfast cluster accept-loss {}", addresses[0]))).then_some(shown)
+    });
+    let accepted =
+        Command::new(SUITE.binary).args(["cluster", "accept-loss", &addresses[0], "--yes"]).output().unwrap();
+    assert!(accepted.status.success(), "{}", text_of(&accepted));
+    set(&cluster, "after the loss");
 }
 
 #[test]

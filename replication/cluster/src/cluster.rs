@@ -16,7 +16,7 @@ use crate::handover::{ForcedFailover, MasterSide, ReplicaSide};
 use crate::interface::{Destination, Input, Outputs, OwnRecord, Send, Settings};
 use crate::join::{Joining, Target};
 use crate::lease::{self, Lease, VoterChange, WithheldLeases};
-use crate::message::{Body, Header, LogReport, Message, MessageCounts, NodeReport, Whereabouts};
+use crate::message::{Body, Header, LogReport, Message, MessageCounts, NodeReport, SyncedLog, Whereabouts};
 use crate::node_table::NodeTable;
 use crate::random::Random;
 use crate::rebalance::Rebalance;
@@ -27,6 +27,7 @@ use crate::view::{DownReason, Liveness, Routes, View};
 
 mod addresses;
 mod leader_duties;
+mod older_directories;
 mod on_registry;
 mod own_shard;
 mod on_message;
@@ -73,6 +74,10 @@ pub struct Cluster {
     master_side: MasterSide,
     forced_failover: ForcedFailover,
     positions: Option<LogReport>,
+    /// What the previous start of this node knew of the logs of nodes that this start has not heard yet.
+    remembered: BTreeMap<NodeId, SyncedLog>,
+    /// The most that voters remember of this node's log.
+    had_synced: Option<SyncedLog>,
     holds_keys: bool,
     /// The registry has had this node in the shard whose data it holds. If the node is missing from the
     /// registry later, it was removed.
@@ -139,6 +144,8 @@ impl Cluster {
             master_side: MasterSide::default(),
             forced_failover: ForcedFailover::default(),
             positions: None,
+            remembered: BTreeMap::new(),
+            had_synced: None,
             holds_keys: false,
             was_member: false,
             proposed: Vec::new(),
@@ -200,6 +207,7 @@ impl Cluster {
             Input::CanVote(can_vote) => self.on_can_vote(now_ms, can_vote, &mut out),
             Input::Log(positions) => self.on_positions(now_ms, positions, &mut out),
             Input::WritesPaused { epoch, end } => self.master_side.on_paused(epoch, end),
+            Input::Remembered(remembered) => self.remembered = remembered,
             Input::HoldsKeys(holds_keys) => self.holds_keys = holds_keys,
             Input::Meet(_) if self.joining.has_failed() => out.answer = Some(Err(Refusal::Joining)),
             Input::Meet(target) => {
@@ -419,6 +427,7 @@ impl Cluster {
             positions: self.my_positions(now_ms),
             ping_token: self.token_base.wrapping_add(now_ms),
             grants: None,
+            remembers: None,
         }
     }
 
@@ -433,6 +442,7 @@ impl Cluster {
         let reports = self.reports_for(now_ms, node, scope);
         let body = Body::Pong(reports);
         let mut header = self.header(now_ms);
+        header.remembers = self.table.get(node).and_then(|peer| Some(peer.lacks_synced?.end));
         // A registry with this start is newer than any that an earlier start had. So this voter knows every
         // election that the earlier start knew.
         let may_vote = self.registry.voters.contains(&self.me) && self.start_is_recorded();
@@ -515,8 +525,12 @@ impl Cluster {
             self.view.routes.clone()
         };
         let liveness = |id: NodeId| {
-            let mine =
-                || Liveness { connected: true, positions: self.my_positions(now_ms), ..Liveness::default() };
+            let mine = || Liveness {
+                connected: true,
+                cannot_vote: !self.can_vote,
+                positions: self.my_positions(now_ms),
+                ..Liveness::default()
+            };
             if id == self.me { mine() } else { detector.liveness(table, id) }
         };
         let counts = (self.sent, self.received);

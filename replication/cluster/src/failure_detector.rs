@@ -113,6 +113,7 @@ impl Detector<'_> {
                 pong_received_ms: peer.pong_ms.unwrap_or(0),
                 connected: peer.connected,
                 failure_reports: self.count_reports(peer),
+                cannot_vote: peer.header.as_ref().is_some_and(|header| !header.can_vote),
                 positions: peer.header.as_ref().and_then(|header| header.positions),
             })
             .unwrap_or_default()

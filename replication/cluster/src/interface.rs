@@ -1,7 +1,7 @@
 //! The inputs and outputs of `Cluster::step`. The crate's front page lists the driver's duties.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -12,7 +12,7 @@ use crate::change::{Change, NodeAddress, Refusal};
 use crate::events::Event;
 use crate::in_sync::WriteAck;
 use crate::join::Target;
-use crate::message::{LogReport, Message, Whereabouts};
+use crate::message::{LogReport, Message, SyncedLog, Whereabouts};
 use crate::registry::Registry;
 use crate::view::View;
 
@@ -160,6 +160,8 @@ pub enum Input {
         /// The log's end.
         end: LogPoint,
     },
+    /// What [`crate::Cluster::to_remember`] gave last before this start. Fed before any message.
+    Remembered(BTreeMap<NodeId, SyncedLog>),
     /// Whether this node holds any key. A node that does joins no other cluster.
     HoldsKeys(bool),
     /// CLUSTER MEET. Answered at once; the core goes on trying for the node timeout, or until no attempt can

@@ -156,7 +156,8 @@ pub use in_sync_keeper::InSyncKeeper;
 pub use interface::{Destination, Failover, Input, Outputs, OwnRecord, Send, Settings};
 pub use join::Target;
 pub use message::{
-    Body, Header, JoinRequest, LogReport, Message, MessageCounts, MessageKind, NodeReport, Whereabouts,
+    Body, Header, JoinRequest, LogReport, Message, MessageCounts, MessageKind, NodeReport, SyncedLog,
+    Whereabouts,
 };
 pub use registry::Registry;
 pub use registry_delta::{RegistryDelta, RegistryHistory};

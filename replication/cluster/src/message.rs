@@ -27,6 +27,9 @@ pub struct LogReport {
     /// The log and the images together hold the shard's whole data: no full copy is half done. A node without
     /// the whole data is never promoted.
     pub whole: bool,
+    /// The data are not whole only because they are of an earlier time. So the log's end says how new they
+    /// are.
+    pub outdated: bool,
     /// The log is sure to have everything that this node ever acknowledged: it lost no tail in a restart, and
     /// was not thrown away to be copied anew. Otherwise it may lack acknowledged writes.
     pub trusted: bool,
@@ -38,7 +41,31 @@ pub struct LogReport {
     pub can_write: bool,
 }
 
+/// How far a node's log was on its disk, as another node has heard it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct SyncedLog {
+    /// The shard whose log it was.
+    pub shard: ShardId,
+    /// The end of the synced part, with the epoch of the whole log. That epoch's first record may not have
+    /// been synced.
+    pub end: LogPoint,
+}
+
 impl LogReport {
+    /// How far this log is on its disk; `None` when the data are not whole.
+    pub fn synced(&self) -> Option<SyncedLog> {
+        let end = LogPoint { lsn: self.durable_lsn.min(self.written.lsn), ..self.written };
+        self.whole.then_some(SyncedLog { shard: self.shard, end })
+    }
+
+    /// Whether this log lacks a part of what was on its node's disk. No power cut takes that, so the
+    /// directory is of an earlier time.
+    pub fn lacks(&self, synced: SyncedLog) -> bool {
+        self.shard == synced.shard
+            && self.written.epoch <= synced.end.epoch
+            && self.written.lsn < synced.end.lsn
+    }
+
     /// How fresh this member's data are, for comparisons: where its log ends, and among equals how much of
     /// the log it has applied. A member that has applied more can lead sooner.
     pub fn freshness(&self) -> (LogPoint, Lsn) {
@@ -84,6 +111,9 @@ pub struct Header {
     /// On a pong: the token of the answered ping, when the sender grants the receiver a lease. The lease
     /// counts from when that ping was sent ([`crate::lease`]).
     pub grants: Option<u64>,
+    /// On a pong: an earlier start of the receiver had its log on its disk up to here, and now it reports
+    /// less.
+    pub remembers: Option<LogPoint>,
 }
 
 /// What a node reports about another one.

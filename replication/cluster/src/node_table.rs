@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use holdfast_ids::{LogPoint, NodeId, ShardId};
 
-use crate::message::Header;
+use crate::message::{Header, SyncedLog};
 use crate::registry::Registry;
 use crate::view::Health;
 
@@ -57,7 +57,7 @@ pub struct Peer {
     pub lacks: Option<(ShardId, LogPoint)>,
     /// As `lacks`, of what was on its disk. No power cut takes that, so its directory is of an earlier
     /// moment.
-    pub lacks_synced: Option<(ShardId, LogPoint)>,
+    pub lacks_synced: Option<SyncedLog>,
 }
 
 impl Peer {
@@ -91,15 +91,20 @@ impl Peer {
         let before = self.header.as_ref().filter(|before| before.incarnation != header.incarnation);
         if let Some(at) = before.and_then(|before| before.positions).filter(|at| at.whole) {
             self.lacks = self.lacks.max(Some((at.shard, at.written)));
-            let synced = LogPoint { lsn: at.durable_lsn.min(at.written.lsn), ..at.written };
-            self.lacks_synced = self.lacks_synced.max(Some((at.shard, synced)));
+            self.lacks_synced = self.lacks_synced.max(at.synced());
         }
         if let Some(at) = header.positions {
             let still = |end: &(ShardId, LogPoint)| end.0 == at.shard && at.written < end.1;
             self.lacks = self.lacks.filter(still);
-            self.lacks_synced = self.lacks_synced.filter(still);
+            self.lacks_synced = self.lacks_synced.filter(|synced| at.lacks(*synced));
         }
         self.header = Some(header.clone());
+    }
+
+    /// The most that its log is known to have had on its disk.
+    pub fn synced(&self) -> Option<SyncedLog> {
+        let reported = self.header.as_ref().and_then(|header| header.positions?.synced());
+        self.lacks_synced.or(reported)
     }
 
     /// The member's health as this node sees it.

@@ -34,6 +34,7 @@ fn answered(n: u8, lsn: u64) -> MemberState {
         durable_lsn: Lsn(lsn),
         applied_lsn: Lsn(lsn),
         whole: true,
+        outdated: false,
         trusted: true,
         stream_down_ms: 0,
         can_write: true,

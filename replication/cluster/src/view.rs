@@ -40,6 +40,8 @@ pub struct Liveness {
     pub connected: bool,
     /// Voters that report it as failing (CLUSTER COUNT-FAILURE-REPORTS).
     pub failure_reports: usize,
+    /// It says that it cannot vote in the metadata group.
+    pub cannot_vote: bool,
     /// Where its log stands, as it last reported.
     pub positions: Option<LogReport>,
 }

@@ -34,6 +34,8 @@ pub struct Node {
     /// The registry that its own metadata log gives; a start begins with it.
     applied: Arc<Registry>,
     incarnation: u64,
+    /// What its driver has stored for the next start.
+    remembered: BTreeMap<NodeId, SyncedLog>,
     pub positions: LogReport,
     pub log: LogPoint,
     role: Option<(ShardId, Epoch, Role)>,
@@ -164,6 +166,7 @@ impl World {
             group,
             applied: Arc::new(self.groups.get(&group).map(|g| g.registry.clone()).unwrap_or_default()),
             incarnation: 0,
+            remembered: BTreeMap::new(),
             positions: LogReport::default(),
             log: LogPoint::default(),
             role: None,

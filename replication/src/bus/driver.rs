@@ -21,6 +21,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::config::{AcceptServer, BusConfig};
 use super::leave_requests::{AfterLeaving, LeaveRequests};
+use super::remembered_logs::RememberedLogs;
 use crate::links::address_book::AddressBook;
 use crate::links::{ConnectionEvent, Links, SharedIdentity};
 use crate::metadata_group::{GroupState, MetadataGroup};
@@ -116,6 +117,8 @@ pub struct Driver {
     moves: mpsc::UnboundedSender<(transfer::MoveOrder, u64)>,
     task_results: mpsc::UnboundedReceiver<TaskResult>,
     result_sender: mpsc::UnboundedSender<TaskResult>,
+    /// What is sent here is stored for the next start.
+    remembered_logs: watch::Sender<RememberedLogs>,
     holds_keys: Option<bool>,
     /// This node asks another cluster to admit it, and takes no writes.
     asks_to_join: bool,
@@ -233,7 +236,19 @@ impl Driver {
             let refused_members = self.links.refused_nodes(|node| registry.nodes.contains_key(&node));
             self.status.set_links(self.links.list(), refused_members);
             self.forget_earlier_secrets();
+            self.remember_logs();
             self.stream.replicas.refresh();
+        }
+    }
+
+    fn remember_logs(&self) {
+        // Before this start is recorded, the registry may be an old one, in which other masters are alone in
+        // sync.
+        if self.is_start_noted {
+            let logs = self.cluster.to_remember();
+            if *self.remembered_logs.borrow() != logs {
+                self.remembered_logs.send_replace(logs);
+            }
         }
     }
 

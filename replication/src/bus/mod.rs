@@ -5,6 +5,8 @@
 pub mod config;
 /// Requests that wait until this replica is out of the in-sync set.
 mod leave_requests;
+/// FORMAT: what a voter remembers of the logs of masters that are alone in sync.
+mod remembered_logs;
 /// Feeds the cluster core with events and carries out what it decides.
 mod driver;
 

@@ -140,6 +140,7 @@ impl ShardMember {
             durable_lsn: log.positions().durable_lsn(),
             applied_lsn: self.store.applied_lsn(),
             whole: self.store.is_complete(),
+            outdated: self.store.directory().identity().outdated,
             trusted: self.is_trusted(),
             stream_down_ms: if down_since_ms == STREAM_IS_UP {
                 0

@@ -11,7 +11,7 @@ use super::body::{self, BodyError};
 use super::pack::pack_as;
 
 /// Version of these messages. Messages of other versions are refused.
-pub const GOSSIP_VERSION: u16 = 2;
+pub const GOSSIP_VERSION: u16 = 3;
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "LogPoint")]
@@ -36,15 +36,10 @@ struct LogReportDef {
     #[serde(with = "super::pack")]
     applied_lsn: Lsn,
     whole: bool,
+    outdated: bool,
     trusted: bool,
     stream_down_ms: u64,
-    #[serde(default = "true_by_default")]
     can_write: bool,
-}
-
-/// A message without the field comes from a node that can write.
-fn true_by_default() -> bool {
-    true
 }
 
 #[derive(Serialize, Deserialize)]
@@ -67,6 +62,8 @@ struct HeaderDef {
     positions: Option<LogReport>,
     ping_token: u64,
     grants: Option<u64>,
+    #[serde(with = "super::pack")]
+    remembers: Option<LogPoint>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -224,12 +221,14 @@ mod tests {
                 durable_lsn: Lsn(10),
                 applied_lsn: Lsn(11),
                 whole: true,
+                outdated: false,
                 trusted: true,
                 stream_down_ms: 12,
                 can_write: false,
             }),
             ping_token: 13,
             grants: Some(u64::MAX),
+            remembers: Some(LogPoint { epoch: Epoch(14), lsn: Lsn(15) }),
         }
     }
 
@@ -295,7 +294,7 @@ mod tests {
             bytes.pop();
             // The version is the second byte, after the array's header.
             bytes[1] += 1;
-            assert!(decode(&bytes).unwrap_err().to_string().contains("version 3"));
+            assert!(decode(&bytes).unwrap_err().to_string().contains("version 4"));
         }
     }
 

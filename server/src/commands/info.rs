@@ -208,10 +208,13 @@ fn persistence(node: &Node, text: &mut String) {
 fn log(node: &Node, text: &mut String) {
     let log = node.store.log();
     let (positions, stats, health) = (log.positions(), log.stats(), log.health());
+    let view = node.cluster.as_ref().map(|cluster| cluster.view());
+    let own_report = view.and_then(|view| view.node(view.routes.me)?.liveness.positions);
+    let is_outdated = own_report.is_some_and(|report| report.outdated);
     fields!(text,
         "log_health": health.name(),
         "log_failure": if let LogHealth::Poisoned(reason) = &health { reason.as_str() } else { "" },
-        "log_may_lack_writes": u8::from(!node.store.directory().is_log_complete() || node.store.is_damaged()),
+        "log_may_lack_writes": u8::from(!node.store.directory().is_log_complete() || node.store.is_damaged() || is_outdated),
         "log_epoch": log.epoch(),
         "log_first_lsn": log.first_lsn(),
         "log_written_lsn": positions.written_lsn(),

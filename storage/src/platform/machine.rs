@@ -26,8 +26,12 @@ pub fn boot_id(directory: &Path) -> io::Result<[u8; 16]> {
             *byte = *byte << 4 | digit as u8;
         }
     }
-    let inode = std::fs::metadata(directory)?.ino();
-    id.iter_mut().zip(inode.to_le_bytes()).for_each(|(byte, of_inode)| *byte ^= of_inode);
+    // A directory that takes the place of a removed one often gets its inode. Not every file system knows
+    // when a file was made.
+    let metadata = std::fs::metadata(directory)?;
+    let made = metadata.created().ok().and_then(|made| made.duration_since(std::time::UNIX_EPOCH).ok());
+    let of_directory = u128::from(metadata.ino()) ^ (made.unwrap_or_default().as_nanos() << 64);
+    id.iter_mut().zip(of_directory.to_le_bytes()).for_each(|(byte, other)| *byte ^= other);
     Ok(id)
 }
 
@@ -51,4 +55,23 @@ pub fn process_id() -> u32 {
         return 1;
     }
     std::process::id()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_directory_in_the_place_of_a_removed_one_has_another_boot_id() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("data");
+        let ids = [(); 2].map(|()| {
+            std::fs::create_dir(&path).unwrap();
+            let id = super::boot_id(&path).unwrap();
+            assert_eq!(super::boot_id(&path).unwrap(), id);
+            std::fs::remove_dir(&path).unwrap();
+            // The clock of files has ticks of some milliseconds.
+            std::thread::sleep(std::time::Duration::from_millis(20));
+            id
+        });
+        assert_ne!(ids[0], ids[1]);
+    }
 }

@@ -61,6 +61,7 @@ impl Cluster {
         if !self.is_from_a_member(&header) {
             return;
         }
+        self.compare_with_remembered(&header);
         self.table.record_message(&header, now_ms);
         if let Body::Addresses(found) = body {
             return out

@@ -5,7 +5,7 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::change::{Change, Refusal};
+use crate::change::Refusal;
 use crate::cluster::{Cluster, detector};
 use crate::events::{Event, Role};
 use crate::interface::Outputs;
@@ -13,12 +13,7 @@ use crate::lease::Lease;
 use crate::node_table::NodeTable;
 use crate::registry::Registry;
 use crate::shard_register::Pending;
-use crate::view::Health;
 use holdfast_ids::NodeId;
-
-/// A master that has started again waits for this time for members in sync that do not answer. Its writes
-/// would wait for them anyway.
-const COMPARE_LOGS_MS: u64 = 2000;
 
 impl Cluster {
     pub(super) fn on_registry(&mut self, now_ms: u64, registry: Arc<Registry>, out: &mut Outputs) {
@@ -126,33 +121,6 @@ impl Cluster {
                 self.send_ping(now_ms, voter, out);
             }
         }
-    }
-
-    /// Whether this node, which is to lead after a start, has no less than the others in sync. Their logs are
-    /// never longer than that of the master that wrote them, unless its directory was replaced by an older
-    /// one. Then an election decides. Members that do not answer are waited for only for a moment.
-    fn has_newest_log(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
-        let registry = self.registry.clone();
-        let since_ms = *self.recorded_ms.get_or_insert(now_ms);
-        let (Some((shard, register)), Some(mine)) = (registry.shard_of(self.me), self.positions) else {
-            return true;
-        };
-        let is_elected = mine.fence == register.epoch && mine.written.epoch < register.epoch;
-        if is_elected || mine.shard != shard || self.reported_role.is_some() || !self.settings.compares_logs {
-            return true;
-        }
-        let log_of = |node: &NodeId| {
-            let header = self.table.get(*node)?.header.as_ref()?;
-            header.positions.filter(|at| at.shard == shard).map(|at| at.written)
-        };
-        let others: Vec<_> = register.in_sync.iter().filter(|node| **node != self.me).collect();
-        if others.iter().any(|node| log_of(node) > Some(mine.written)) {
-            let expected = register.expected();
-            self.propose(now_ms, Change::BeginElection { shard, expected, candidate: None }, out);
-            return false;
-        }
-        let is_known = |node: &&NodeId| log_of(node).is_some() || self.table.health(**node) != Health::Fine;
-        others.iter().all(is_known) || now_ms.saturating_sub(since_ms) >= COMPARE_LOGS_MS
     }
 
     /// Tells the driver which role this node has in its shard, and whether an election fences it.

@@ -101,7 +101,7 @@ impl Cluster {
             return Err(Refusal::FailoverCannotWrite);
         }
         let positions = |node: NodeId| match node == self.me {
-            true => self.positions,
+            true => self.my_positions(now_ms),
             false => self.table.get(node)?.header.as_ref()?.positions,
         };
         let is_alive = |node: NodeId| node == self.me || self.table.health(node) != Health::Failed;
@@ -113,7 +113,7 @@ impl Cluster {
         }
         let rank = |node: NodeId| {
             let at = positions(node).filter(|at| at.shard == shard && at.can_write)?;
-            Some((at.whole, at.freshness()))
+            Some((at.whole || at.outdated, at.freshness()))
         };
         let is_fresher = |node: &NodeId| is_alive(*node) && rank(*node) > rank(self.me);
         if let Some(fresher) = register.members().find(is_fresher)
@@ -210,6 +210,9 @@ impl Cluster {
     pub(super) fn my_positions(&self, now_ms: u64) -> Option<LogReport> {
         let mut positions = self.positions?;
         positions.can_write &= !self.is_cut_off(now_ms);
+        if positions.whole && self.is_older_than_remembered() {
+            (positions.whole, positions.outdated) = (false, true);
+        }
         let master = self.registry.shard_of(self.me).map(|(_, register)| register.master);
         if let Some(peer) = master.and_then(|master| self.table.get(master)) {
             let silent_since = peer.pong_ms.unwrap_or(peer.known_since_ms);

@@ -79,3 +79,36 @@ fn an_older_master_does_not_win_because_its_replica_hears_of_the_election_late()
     w.run(4 * TIMEOUT_MS);
     assert_eq!(w.master_of(2, 1), 5);
 }
+
+/// Also when all nodes start again, and the master itself leads the metadata group then.
+#[test]
+fn an_older_directory_of_a_master_without_replicas_leads_only_when_an_operator_accepts_the_loss() {
+    for (master, all_start_again) in [(1, true), (2, true), (2, false)] {
+        let mut w = World::with(cluster(3, 0), 1);
+        let slot = slots(6000 * u16::from(master - 1), 6000 * u16::from(master - 1));
+        (0..5).for_each(|_| assert!(w.write(master)));
+        w.run(500);
+        let stopped: Vec<u8> = (1..=3).filter(|n| all_start_again || *n == master).collect();
+        stopped.iter().for_each(|n| w.kill_process(*n));
+        w.truncate_log(master, 300);
+        stopped.iter().for_each(|n| w.start(*n));
+        for _ in 0..4 * TIMEOUT_MS {
+            w.run(1);
+            assert!(!w.write(master), "master {master} lacks acknowledged writes: {:?}", w.events);
+        }
+        w.command(master, Input::Failover(Failover::AcceptLoss { only_asks: false }));
+        let leads = w.run_until(TIMEOUT_MS, |w| w.serving(slot) == [master]);
+        assert!(leads.is_some(), "{:?} {:?}", w.answers, w.events);
+        w.run(2 * TIMEOUT_MS);
+        assert!(w.write(master));
+    }
+}
+
+#[test]
+fn a_power_cut_that_takes_the_first_record_of_an_epoch_makes_no_directory_an_older_one() {
+    let at = |epoch, lsn| LogPoint { epoch: Epoch(epoch), lsn: holdfast_ids::Lsn(lsn) };
+    let before =
+        LogReport { written: at(5, 980), durable_lsn: at(4, 900).lsn, whole: true, ..LogReport::default() };
+    let lacks = |written| LogReport { written, ..before }.lacks(before.synced().unwrap());
+    assert_eq!([at(4, 900), at(4, 899), at(6, 10)].map(lacks), [false, true, false]);
+}

@@ -32,6 +32,8 @@ impl World {
         node.stream_up_ms = now_ms;
         node.core = Some(Cluster::new(id, myself, node.settings, registry, seed));
         node.next_tick_ms = now_ms;
+        let remembered = core::mem::take(&mut node.remembered);
+        self.feed(id, Input::Remembered(remembered));
     }
 
     /// Kills the process of node `n`. Its machine goes on and refuses connections to the node.
@@ -42,7 +44,10 @@ impl World {
 
     /// Switches off the machine of node `n`. The node's log survives.
     pub fn kill(&mut self, n: u8) {
-        self.nodes.get_mut(&crate::testing::node_id(n)).unwrap().core = None;
+        let node = self.nodes.get_mut(&crate::testing::node_id(n)).unwrap();
+        if let Some(core) = node.core.take() {
+            node.remembered = core.to_remember();
+        }
     }
 
     /// Whether node `n` is not running.

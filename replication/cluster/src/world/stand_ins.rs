@@ -176,6 +176,7 @@ impl World {
             durable_lsn: node.log.lsn,
             applied_lsn: node.log.lsn,
             whole: node.positions.whole,
+            outdated: false,
             trusted: true,
             stream_down_ms,
             can_write: !node.disk_is_full,

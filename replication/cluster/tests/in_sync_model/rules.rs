@@ -243,6 +243,7 @@ fn positions(reported: &ReportedPositions, fence: u8) -> LogReport {
         durable_lsn: Lsn(reported.disk.into()),
         applied_lsn: Lsn(reported.len.into()),
         whole: reported.whole,
+        outdated: false,
         trusted: reported.trusted,
         stream_down_ms: 0,
         can_write: true,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use holdfast_cluster::StartClaim;
 use holdfast_cluster::cluster::Cluster;
-use holdfast_cluster::interface::OwnRecord;
+use holdfast_cluster::interface::{Input, OwnRecord};
 use holdfast_ids::Incarnation;
 use holdfast_storage::store::Store;
 use tokio::sync::{Notify, mpsc, watch};
@@ -14,6 +14,7 @@ use super::membership::{found_cluster, random};
 use super::{Driver, as_the_core_sees};
 use crate::bus::config::{BusConfig, ServerCallbacks, StartError, check_secret};
 use crate::bus::leave_requests::LeaveRequests;
+use crate::bus::remembered_logs;
 use crate::handle::{ClusterPart, Handle};
 use crate::links::address_book::AddressBook;
 use crate::links::{Links, SharedIdentity};
@@ -151,6 +152,7 @@ impl Driver {
             moves,
             task_results,
             result_sender,
+            remembered_logs: remembered_logs::open(metadata),
             holds_keys: None,
             asks_to_join: false,
             is_copy: false,
@@ -169,6 +171,8 @@ impl Driver {
             last_slow_tick_ms: 0,
             next_tick_ms: 0,
         };
+        let remembered = driver.remembered_logs.borrow().clone();
+        driver.feed(Input::Remembered(remembered)).await;
         driver.follow_registry(&registry);
         driver.look_for_original(&registry).await;
         driver.tick().await;

@@ -85,8 +85,7 @@ impl Driver {
             Verdict::Outdated { recorded } => {
                 tracing::warn!(
                     "this directory is older than its node's last start: it may lack acknowledged writes. This node leads nothing before it has \
-                     copied everything from another member of its shard. If no other member has the data: holdfast salvage {}",
-                    self.store.directory().root().display()
+                     copied everything from another member of its shard. If no other member has the data, holdfast status names the command that accepts the loss"
                 );
                 if let Err(error) = self.follow_later_start(recorded).await {
                     tracing::error!(%error, "this node's directory is older than its node's last start, and that could not be stored; it tries again");
