@@ -33,6 +33,12 @@ pub enum TransferError {
     /// The slot does not belong to the shard that offers it.
     #[error("as far as this node knows, slot {0} does not belong to the shard that offers it")]
     NotTheirs(SlotId),
+    /// The target has keys in the slot, from a time when an operator took the slot away without them.
+    #[error(
+        "the target still has keys in slot {0}, from before the slot was taken from it, and they may be the only copy. When it has no \
+         slots, CLUSTER FORGET of its shard's nodes sets them aside, and FLUSHALL there deletes them"
+    )]
+    HasKeys(SlotId),
     /// A command holds the slot for long, for example a script.
     #[error("slot {0} is in use by a command that takes long")]
     InUse(SlotId),
@@ -130,12 +136,13 @@ pub struct IncomingSlots {
 }
 
 impl IncomingSlots {
-    /// Deletes all keys that the slots still have here, and hides the incoming ones from clients. `is_theirs`
-    /// says whether a slot belongs to `from`. It is asked while the slot is locked: an offer may come late,
-    /// and the slot may have moved here meanwhile.
+    /// Deletes the keys that an earlier move has left in the slots, and hides the incoming ones from clients.
+    /// `is_theirs` says whether a slot belongs to `from`. It is asked while the slot is locked: an offer may
+    /// come late, and the slot may have moved here meanwhile.
     ///
     /// # Errors
-    /// When one of the slots is moving already or is not theirs, or this node cannot write.
+    /// When one of the slots is moving already, is not theirs, or has other keys here, or this node cannot
+    /// write.
     pub fn begin(
         store: &Store,
         from: ShardId,
@@ -146,8 +153,13 @@ impl IncomingSlots {
         let mut arrival = Self { from, newest: BTreeMap::new(), is_kept: false, decoder, scratch };
         for &slot in slots {
             let begun = store.slots().begin_arrival(slot, |held| match held.move_state() {
-                MoveState::None if is_theirs(slot) => Ok(()),
-                MoveState::None => Err(TransferError::NotTheirs(slot)),
+                MoveState::None if !is_theirs(slot) => Err(TransferError::NotTheirs(slot)),
+                MoveState::None
+                    if held.holds_keys() && MoveNote::of(held.keyspace(DatabaseId::SYSTEM)).is_none() =>
+                {
+                    Err(TransferError::HasKeys(slot))
+                }
+                MoveState::None => Ok(()),
                 _ => Err(TransferError::Busy(slot)),
             });
             if let Err(error) = begun {

@@ -386,3 +386,12 @@ fn closing_is_given_up_when_commands_hold_one_slot_after_the_other() {
         assert!(matches!(closed, Err(TransferError::InUse(_))));
     });
 }
+
+#[test]
+fn a_slot_does_not_come_in_over_keys_that_no_move_has_left() {
+    let directory = tempfile::tempdir().unwrap();
+    let to = open(directory.path());
+    push(&to, KEY, b"the only copy");
+    assert!(matches!(begin_arrival(&to), Err(TransferError::HasKeys(_))));
+    assert!(to.slots().with(slot(), |slot| slot.holds_keys() && slot.move_state() == MoveState::None));
+}

@@ -27,6 +27,14 @@ pub enum CopyInError {
     Log(#[from] AppendError),
 }
 
+/// Whether the images go beyond the point where this log and the master's part. Images hold only what was
+/// committed, so the shard has given up acknowledged writes.
+fn has_given_up_changes(store: &Store, history: &EpochHistory) -> bool {
+    let own_epoch = store.log().epoch();
+    let next_epoch = history.iter().find(|(epoch, _)| *epoch > own_epoch);
+    store.is_complete() && next_epoch.is_some_and(|(_, lsn)| *lsn < store.checkpoint_stats().covered_lsn)
+}
+
 /// A full copy that is under way.
 pub struct CopyIn {
     epoch: Epoch,
@@ -51,6 +59,9 @@ impl CopyIn {
         start_lsn: Lsn,
         history: EpochHistory,
     ) -> Result<Self, CopyInError> {
+        if store.shard_id() == shard && has_given_up_changes(store, &history) {
+            store.set_aside_given_up_data()?;
+        }
         store.restart_as_empty_member(store.node_id(), shard, start_lsn, history)?;
         let receiver = store.image_receiver();
         Ok(Self {

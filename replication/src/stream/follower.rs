@@ -590,7 +590,8 @@ impl FollowTask {
                 Ok(())
             }
             Err(RebuildError::Imaged { .. }) => {
-                self.start_over().await?;
+                self.copy = None;
+                self.replace_data(Store::set_aside_given_up_data).await??;
                 Err(FollowError::CannotTruncate(lsn))
             }
             Err(RebuildError::Append(error)) => Err(FollowError::Append(error)),

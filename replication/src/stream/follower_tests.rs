@@ -50,3 +50,21 @@ fn a_copy_that_fails_again_and_again_is_tried_less_and_less_often() {
     assert!(pauses.is_sorted() && pauses[1] >= 1000 && pauses[3] >= 5000);
     assert_eq!(pauses[39], COPY_PAUSE_MAX_MS);
 }
+
+#[test]
+fn a_copy_sets_images_aside_that_hold_changes_which_the_shard_has_given_up() {
+    for has_master_all in [true, false] {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::open(directory.path(), StoreConfig::default()).unwrap().0;
+        let mut scratch = holdfast_storage::slots::Scratch::default();
+        let mut locked = store.lock(&[SlotId::of_key(b"key")], 1, &mut scratch);
+        locked.mutate(&holdfast_storage::mutation::Mutation::SetInteger { key: b"key"[..].into(), value: 1 });
+        locked.commit().unwrap();
+        let end = store.log().end().lsn;
+        store.log().write_up_to(end).unwrap();
+        store.checkpoint().unwrap();
+        let history = vec![(Epoch(3), if has_master_all { end } else { Lsn::ZERO })];
+        CopyIn::begin(&store, store.shard_id(), Epoch(3), Lsn(1 << 20), history).unwrap();
+        assert_eq!(directory.path().join("set-aside/node/images").exists(), !has_master_all);
+    }
+}

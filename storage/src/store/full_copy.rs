@@ -123,6 +123,16 @@ impl Store {
         self.start_over((node, shard), first_lsn, history, keeps_all)
     }
 
+    /// As [`Store::restart_as_empty_member`], when the images hold committed changes that the shard has given
+    /// up. The data are set aside as a data directory of their own: the log alone may not have these changes
+    /// any more.
+    ///
+    /// # Errors
+    /// As [`Store::restart_as_empty_member`].
+    pub fn set_aside_given_up_data(&self) -> Result<(), StoreError> {
+        self.start_over((self.node_id(), self.shard_id()), Lsn::ZERO, Vec::new(), true)
+    }
+
     /// As [`Store::restart_as_empty_member`], for a node that leaves its shard and its cluster. Its data are
     /// set aside as a data directory of their own: no other node may have them.
     ///
