@@ -1,9 +1,11 @@
 //! Builds the Lua that scripts run in, as `mlua` asks for it. `lua-5.1.5/` is that of the published crate
-//! `lua-src` 551.1.1, with three changes.
+//! `lua-src` 551.1.1, with four changes.
 //!
 //! * The parser keeps the name of a chunk where the garbage collector sees it (`lparser.c`, CVE-2025-49844).
 //! * There is no loader of bytecode (`ldo.c`, `lundump.c`). Lua does not verify bytecode, so a script could
 //!   use it to write any memory.
+//! * The compiler gives up after a second of processor time (`llex.c`). For long conditions, and for
+//!   constants with the same hash, its time grows with the square of their number.
 //! * The hash of a string is computed from all its characters (`lstring.c`).
 //!
 //! Lua keeps each string once, and finds it by its hash. It computes the hash of a long string from 31 of its

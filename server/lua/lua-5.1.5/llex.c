@@ -8,6 +8,7 @@
 #include <ctype.h>
 #include <locale.h>
 #include <string.h>
+#include <time.h>
 
 #define llex_c
 #define LUA_CORE
@@ -139,6 +140,8 @@ static void inclinenumber (LexState *ls) {
 
 void luaX_setinput (lua_State *L, LexState *ls, ZIO *z, TString *source) {
   ls->decpoint = '.';
+  ls->tokens = 0;
+  ls->deadline = 0;
   ls->L = L;
   ls->lookahead.token = TK_EOS;  /* no look-ahead token */
   ls->z = z;
@@ -445,7 +448,24 @@ static int llex (LexState *ls, SemInfo *seminfo) {
 }
 
 
+/* holdfast: no hook interrupts the compiler, and some texts take it minutes */
+#define CHECK_TOKENS	1024
+#define COMPILE_SECONDS	1.0
+
+static void check_time (LexState *ls) {
+  struct timespec now;
+  double seconds;
+  clock_gettime(CLOCK_THREAD_CPUTIME_ID, &now);
+  seconds = now.tv_sec + now.tv_nsec / 1e9;
+  if (ls->deadline == 0)
+    ls->deadline = seconds + COMPILE_SECONDS;
+  else if (seconds > ls->deadline)
+    luaX_lexerror(ls, "the text takes more than a second to compile", 0);
+}
+
+
 void luaX_next (LexState *ls) {
+  if (++ls->tokens % CHECK_TOKENS == 0) check_time(ls);
   ls->lastline = ls->linenumber;
   if (ls->lookahead.token != TK_EOS) {  /* is there a look-ahead token? */
     ls->t = ls->lookahead;  /* use this one */

@@ -64,6 +64,8 @@ typedef struct LexState {
   Mbuffer *buff;  /* buffer for tokens */
   TString *source;  /* current source name */
   char decpoint;  /* locale decimal point */
+  unsigned int tokens;  /* holdfast: number of tokens that were read */
+  double deadline;  /* holdfast: in seconds of this thread's processor time */
 } LexState;
 
 

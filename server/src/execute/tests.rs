@@ -377,12 +377,15 @@ fn a_transaction_that_began_with_enough_memory_runs_to_its_end() {
 }
 
 #[test]
-fn a_script_that_would_take_very_long_to_compile_is_refused_at_once() {
+fn a_script_that_would_take_very_long_to_compile_is_refused() {
     let test = TestNode::standalone();
     let mut client = test.client();
     let script =
         |count: usize| format!("if\tnil\tthen\t{}end\treturn\t1", "elseif\tnil\tthen\t".repeat(count));
     assert_eq!(client.call(&format!("EVAL {} 0", script(2000))), "1");
-    let refused = client.call(&format!("EVAL {} 0", script(200_000)));
+    let refused = client.call(&format!("EVAL {} 0", script(1_000_000)));
     assert!(refused.starts_with("ERR Error compiling script"), "{refused}");
+    let made = "return\tselect(2,loadstring('return\\t'..('a\\tor\\t'):rep(800000)..'a'))";
+    let refused = client.call(&format!("EVAL {made} 0"));
+    assert!(refused.contains("more than a second to compile"), "{refused}");
 }

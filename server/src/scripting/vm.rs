@@ -33,12 +33,6 @@ const COMPILED_MAX: usize = 1000;
 /// Longer scripts that come with EVAL are not found by their text.
 const KNOWN_TEXT_BYTES_MAX: usize = 16 << 10;
 
-/// Lua's compiler walks through the jumps of a long condition or loop again for each further one. These words
-/// make jumps, so a script may have no more of them than it compiles in about a second. Real scripts have a
-/// few hundred.
-const JUMP_WORDS: [&[u8]; 4] = [b"and", b"or", b"elseif", b"break"];
-const JUMP_WORDS_MAX: usize = 1 << 14;
-
 thread_local! {
     static VM: RefCell<Option<Vm>> = const { RefCell::new(None) };
 }
@@ -59,15 +53,6 @@ pub fn with<R>(work: impl FnOnce(&mut Vm) -> CommandResult<R>) -> CommandResult<
         }
         result
     })
-}
-
-/// Refuses a text that would take very long to compile. Nothing can interrupt the compiler.
-fn check_jumps(text: &[u8]) -> Result<(), String> {
-    let words = text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
-    match words.filter(|word| JUMP_WORDS.contains(word)).nth(JUMP_WORDS_MAX) {
-        None => Ok(()),
-        Some(_) => Err(format!("more than {JUMP_WORDS_MAX} times 'and', 'or', 'elseif' or 'break'")),
-    }
 }
 
 /// A Lua state that is ready to run scripts.
@@ -149,7 +134,6 @@ impl Vm {
         let refused = |why: String| {
             CommandError::Text(format!("ERR Error compiling script (new function): {why}").into())
         };
-        check_jumps(text).map_err(refused)?;
         let chunk = self.lua.load(without_shebang(text)).set_name(SCRIPT).set_mode(ChunkMode::Text);
         let function = chunk.into_function().and_then(|function| KeptFunction::new(&self.lua, function));
         let function = function.map_err(|error| refused(message(&error)))?;
@@ -219,7 +203,6 @@ impl Vm {
     /// When the text does not compile, fails, or takes too long.
     pub fn load(&self, code: &[u8], running: &Arc<RunningScript>) -> CommandResult<Vec<Registered>> {
         let refused = |why: String| CommandError::Text(format!("ERR Error compiling function: {why}").into());
-        check_jumps(code).map_err(refused)?;
         let chunk = self.lua.load(without_shebang(code)).set_name(FUNCTION).set_mode(ChunkMode::Text);
         let library = chunk.into_function().map_err(|error| refused(message(&error)))?;
         let registered = RefCell::new(Vec::new());
