@@ -88,7 +88,9 @@ pub fn core_settings(config: &Config) -> Settings {
 /// The secrets with which cluster nodes prove to each other that they belong together. A password takes the
 /// place of a missing `cluster-secret`, so that a user of this machine who does not know it cannot join.
 pub fn bus_secrets(config: &Config) -> Secrets {
-    let without = Secrets::of_password(password(config));
+    // Files from Redis have both. After `requirepass` was changed, the old password must not open the bus.
+    let password = if config.requirepass.is_empty() { &config.masterauth } else { &config.requirepass };
+    let without = Secrets::of_password(password);
     let previous = previous_secret(config, &without.current);
     match config.cluster_secret.is_empty() {
         true => Secrets { previous, ..without },

@@ -56,13 +56,19 @@ impl GroupLimit {
             let text = "ERR the changes of one transaction or script may take 512 MB, because they stay in memory until it is done";
             return Err(CommandError::Text(text.into()));
         }
-        let added_bytes = record_bytes + data.uncommitted_growth_bytes();
-        let excess_bytes = config.maxmemory / EXCESS_PART + (REQUEST_TIMES * self.request_bytes) as u64;
+        let request_bytes = (REQUEST_TIMES * self.request_bytes) as u64;
+        // A value that is renamed is in the records once more, and makes the data no larger. So records alone
+        // may take as much as all data.
+        let has_long_records = config.maxmemory > 0 && record_bytes as u64 > config.maxmemory + request_bytes;
         // When they are appended to the log, the records are in memory twice.
-        let is_too_much = || {
-            added_bytes as u64 > excess_bytes && node.would_be_over_memory(config, 2 * record_bytes as u64)
+        let has_grown_too_much = || {
+            data.uncommitted_growth_bytes() as u64 > config.maxmemory / EXCESS_PART + request_bytes
+                && node.would_be_over_memory(config, 2 * record_bytes as u64)
         };
-        if spec.has(Flag::DenyOom) && is_too_much() { Err(CommandError::Oom) } else { Ok(()) }
+        match has_long_records || spec.has(Flag::DenyOom) && has_grown_too_much() {
+            true => Err(CommandError::Oom),
+            false => Ok(()),
+        }
     }
 
     /// Counts the memory of what a command has changed, so that the next command's check sees it.

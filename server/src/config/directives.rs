@@ -226,7 +226,7 @@ pub static DIRECTIVES: &[Directive] = &[
         .not_needed("SIGINT and SIGTERM hand over, take a checkpoint and stop"),
     // Who may do what.
     text("requirepass", "").secret(),
-    text("masterauth", "").secret().fixed(),
+    text("masterauth", "").secret(),
     text("masteruser", "").secret().not_needed(CLUSTER_SECRET),
     text("aclfile", "").unsupported(ACL),
     row("user", ValueKind::Words, "").unsupported(ACL),

@@ -347,7 +347,7 @@ fn a_transaction_and_a_script_cannot_make_much_more_data_than_maxmemory_out_of_s
     // Only the records grow here: each copy replaces the last one.
     let replies = transaction(&mut client, &["COPY large other REPLACE"; 60]);
     let copied = replies.iter().filter(|reply| *reply == "1").count();
-    assert!((5..30).contains(&copied), "{copied} copies");
+    assert!((5..40).contains(&copied), "{copied} copies");
     assert!(replies[copied..].iter().all(|reply| reply.starts_with("OOM")), "{replies:?}");
     // Here only the data do.
     let commands: Vec<String> = (0..60).map(|number| format!("SETRANGE {number} 999999 x")).collect();
@@ -360,6 +360,17 @@ fn a_transaction_and_a_script_cannot_make_much_more_data_than_maxmemory_out_of_s
     let reply = client.call(&format!("EVAL {script} 0"));
     assert!(reply.starts_with("OOM"), "{reply}");
     assert!((5..40).contains(&client.call("DBSIZE").parse::<usize>().unwrap()));
+}
+
+#[test]
+fn a_transaction_that_renames_a_large_value_runs_to_its_end_but_cannot_do_that_again_and_again() {
+    let test = TestNode::open(&["--port", "0", "--maxmemory", "32mb"]);
+    let mut client = test.client();
+    client.call("SETRANGE new 14000000 x");
+    test.node.measure_memory();
+    assert_eq!(transaction(&mut client, &["RENAME new live", "SET version 2"]), ["OK"; 2]);
+    let replies = transaction(&mut client, &["RENAME live new", "RENAME new live"].repeat(5));
+    assert!(replies.last().unwrap().starts_with("OOM"), "{replies:?}");
 }
 
 #[test]

@@ -14,7 +14,7 @@ impl Node {
                 "slowlog-log-slower-than" | "slowlog-max-len" => {
                     self.slowlog.configure(config.slowlog_log_slower_than, config.slowlog_max_len);
                 }
-                "requirepass" => {
+                "requirepass" | "masterauth" => {
                     if let Some(standalone) = &self.standalone {
                         standalone.set_secrets(bus_settings::secrets_without_cluster(&config));
                     }
@@ -81,6 +81,17 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use crate::test_node::TestNode;
+
+    #[test]
+    fn the_secret_of_a_cluster_follows_requirepass_although_masterauth_has_the_old_password() {
+        let test = TestNode::standalone();
+        let secret = || crate::bus_settings::bus_secrets(&test.node.config.snapshot()).current;
+        let mut client = test.client();
+        assert_eq!(client.call("CONFIG SET masterauth one"), "OK");
+        let old = secret();
+        assert_eq!(client.call("CONFIG SET requirepass two"), "OK");
+        assert!(!old.is_empty() && secret() != old);
+    }
 
     #[test]
     fn in_a_cluster_appendfsync_always_holds_from_the_next_write_on() {

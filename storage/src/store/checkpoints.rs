@@ -148,9 +148,9 @@ impl Store {
         oldest
     }
 
-    /// Whether another checkpoint is due: the log has grown enough since the last one, or its disk is full.
-    /// Never due while a master's data are being copied, or while nothing is committed because the master is
-    /// not known: a checkpoint is neither possible nor needed then.
+    /// Whether another checkpoint is due: the log has grown enough since the last one, that one has failed,
+    /// or the disk is full. Never due while a master's data are being copied, or while nothing is committed
+    /// because the master is not known: a checkpoint is neither possible nor needed then.
     pub fn checkpoint_is_due(&self) -> bool {
         let configured = self.checkpoint_log_size.load(Ordering::Relaxed);
         let log_bytes = || self.checkpoint_stats().log_bytes_since;
@@ -160,6 +160,7 @@ impl Store {
             && !self.checkpointer.progress().is_running()
             && !self.is_pausing()
             && (self.is_disk_short()
+                || self.failed_checkpoints.load(Ordering::Relaxed) > 0
                 || log_bytes() > configured && log_bytes() > self.log_bytes_per_checkpoint())
     }
 
