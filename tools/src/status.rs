@@ -165,6 +165,9 @@ fn copies(cluster: &ClusterState) -> String {
         true => format!("{fewest} of each shard"),
         false => format!("{fewest} of some shards, {most} of others"),
     };
+    if cluster.nodes.iter().any(|node| node.state == report::OTHER_PASSWORD) {
+        return format!("{copies}; their machines are known once all nodes have this password");
+    }
     let machines = if machines == 1 { "1 machine".to_owned() } else { format!("{machines} machines") };
     let spare = match cluster.machines_that_may_fail {
         0 => "no machine may fail".to_owned(),
@@ -261,7 +264,10 @@ mod tests {
         let machines = ["a", "b"].map(str::to_owned).into();
         ClusterState {
             is_well: true,
-            shards: vec![Shard { slots: vec!["0-16383".into()], copies: 2, machines }; 3],
+            shards: vec![
+                Shard { slots: vec!["0-16383".into()], copies: 2, machines, leading_machines: 2 };
+                3
+            ],
             machines_that_may_fail: 1,
             masters: 3,
             slots_assigned: 16_384,

@@ -39,8 +39,9 @@ pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
     let config = node.config.snapshot();
     let good =
         node.peers().filter(|peers| !peers.is_replica()).and_then(|peers| node.good_replicas(peers, &config));
-    if let Some((good, _)) = good {
+    if let Some((good, wanted)) = good {
         field("min_slaves_good_slaves", format_args!("{good}"));
+        field("min_replicas_missing", format_args!("{}", wanted.saturating_sub(good)));
     }
     let view = node.cluster.as_ref().map(|cluster| cluster.view());
     let in_sync = |node| view.as_ref().and_then(|view| view.node(node)).is_some_and(|node| node.in_sync);

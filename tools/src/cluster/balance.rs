@@ -129,7 +129,7 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         let began = Instant::now();
         // The new node must know that it is a member, too: slots can only move to a node that reports itself
         // as a master of this cluster.
-        while !is_member(&mut known)? || !serves(&mut new)? {
+        while !is_member(&mut known)? || !serves(&mut new, known.cluster_nodes()?.len())? {
             ensure!(began.elapsed() < JOIN_TIMEOUT, "{node} has not joined the cluster; its log says why");
             sleep(POLL_INTERVAL);
         }
@@ -157,9 +157,11 @@ fn follow_a_master(
     Ok(())
 }
 
-/// Whether a node reports that its cluster serves.
-fn serves(node: &mut NodeClient) -> Result<bool> {
-    Ok(node.fields(&["CLUSTER", "INFO"])?.get("cluster_state").is_some_and(|state| state == "ok"))
+/// Whether a node knows this many nodes, and reports that their cluster serves. Its own cluster of one node
+/// may serve, too.
+fn serves(node: &mut NodeClient, node_count: usize) -> Result<bool> {
+    let is_ok = node.fields(&["CLUSTER", "INFO"])?.get("cluster_state").is_some_and(|state| state == "ok");
+    Ok(is_ok && node.cluster_nodes()?.len() >= node_count)
 }
 
 /// Moves all slots of a master to the others.

@@ -8,7 +8,9 @@ use anyhow::Result;
 use holdfast_ids::Cause;
 use serde::Serialize;
 
-use super::report::{Figures, LACKS_WRITES, Node, OTHER_PASSWORD, Problem, Shard};
+use super::report::{
+    Figures, LACKS_WRITES, NOT_PROMOTED, Node, OTHER_PASSWORD, Problem, Shard, TOO_FEW_REPLICAS,
+};
 use super::safety;
 use crate::nodes::{NodeClient, NodeLine};
 
@@ -107,10 +109,13 @@ impl ClusterState {
         }
         let voting = get("cluster_metadata_voters");
         let voting: Vec<&str> = voting.split(',').filter(|id| !id.is_empty()).collect();
-        let there = voting.iter().filter(|id| alive.contains(**id)).count();
+        let can_vote =
+            |id: &str| all.get(id).and_then(|own| own.get("cluster_can_vote")).is_none_or(|can| can != "0");
+        let there = voting.iter().filter(|id| alive.contains(**id) && can_vote(id)).count();
         let has_majority = voting.is_empty() || there * 2 > voting.len();
         let undecided = || {
-            let reason = format!("{there} of {} voters answer, which is no majority", voting.len());
+            let reason =
+                format!("{there} of {} voters answer and can vote, which is no majority", voting.len());
             (!has_majority).then_some(reason)
         };
         let mut nodes: Vec<Node> = lines
@@ -190,7 +195,7 @@ fn node(
     has_majority: bool,
 ) -> Node {
     let own = answer.as_ref().ok();
-    let number = |name: &str| own?.get(name)?.parse().ok();
+    let number = |name: &str| own?.get(name)?.parse::<u64>().ok();
     let written_lsn = number("log_written_lsn");
     let master = line.master.as_ref().and_then(|id| all.get(id));
     let master_end: Option<u64> = master.and_then(|master| master.get("log_written_lsn")?.parse().ok());
@@ -220,6 +225,8 @@ fn node(
         master: line.master.clone(),
         slots: line.slots.clone(),
         epoch: line.epoch.clone(),
+        cannot_vote: number("cluster_can_vote") == Some(0),
+        is_never_promoted: line.master.is_some() && line.has("nofailover"),
         is_well,
         state,
         keys,
@@ -235,10 +242,17 @@ fn node(
 
 fn figures(own: &Fields) -> Figures {
     let number = |name: &str| own.get(name).and_then(|value| value.parse().ok());
+    let has_expiring_keys = own.iter().any(|(name, value)| {
+        keys_of_database(name, value).is_some()
+            && parse_report(value).get("expires").is_some_and(|count| count != "0")
+    });
+    let evicts = |policy: &String| {
+        policy.starts_with("allkeys") || policy.starts_with("volatile") && has_expiring_keys
+    };
     Figures {
         used_memory: number("used_memory").unwrap_or(0),
         maxmemory: number("maxmemory").unwrap_or(0),
-        evicts_keys: own.get("maxmemory_policy").is_some_and(|policy| policy != "noeviction"),
+        evicts_keys: own.get("maxmemory_policy").is_some_and(evicts),
         disk_free_bytes: number("disk_free_bytes"),
         checkpoint_needs_bytes: number("checkpoint_needs_bytes"),
         failed_checkpoints: number("failed_checkpoints").unwrap_or(0),
@@ -309,12 +323,16 @@ fn state_of_answering_node(
         return ("FAILED: most voters do not hear it".to_owned(), false);
     }
     if line.master.is_none() {
+        if !line.slots.is_empty() && get("min_replicas_missing").is_some_and(|count| count != "0") {
+            return (TOO_FEW_REPLICAS.to_owned(), false);
+        }
         return ("ok".to_owned(), true);
     }
     if master.is_none() {
         // The master cannot be asked, so the replica's own report decides. It has this from the registry.
         return match get("in_sync") {
             Some("1") if !has_majority => ("master gone: NO MAJORITY".to_owned(), false),
+            Some("1") if line.has("nofailover") => (NOT_PROMOTED.to_owned(), false),
             Some("1") if !may_lack_writes => (WILL_TAKE_OVER.to_owned(), false),
             _ => (OUT_OF_SYNC.to_owned(), false),
         };
@@ -374,6 +392,20 @@ mod tests {
             vec![answer(master), answer(replica)],
         );
         (cluster.nodes[0].state.clone(), cluster.nodes[1].state.clone(), cluster.is_well)
+    }
+
+    #[test]
+    fn a_node_that_refuses_writes_or_cannot_vote_or_lead_is_never_well() {
+        let (master, replica) = ("sync_replica0:id=bb,in_sync=yes", "master_link_status:up in_sync:1");
+        let is_well = |more: &str| states(Some(&format!("{master} {more}")), Some(replica)).2;
+        let full = "used_memory:200 maxmemory:100 maxmemory_policy:volatile-lru db0:keys=5,expires=";
+        assert!(is_well("cluster_can_vote:1 min_replicas_missing:0") && is_well(&format!("{full}1")));
+        for trouble in ["cluster_can_vote:0", "min_replicas_missing:1", &format!("{full}0")] {
+            assert!(!is_well(trouble), "{trouble}");
+        }
+        let barred = crate::nodes::parse_nodes(&NODES.replace("slave", "slave,nofailover"));
+        let answers = vec![Err(anyhow::anyhow!("timed out")), Ok(fields(replica))];
+        assert_eq!(ClusterState::of(&Fields::new(), barred, answers).nodes[1].state, NOT_PROMOTED);
     }
 
     #[test]

@@ -67,7 +67,10 @@ pub fn alone(nodes: &[Node]) -> Vec<Problem> {
     let problem = |master: &Node| Problem {
         node: Some(master.address.clone()),
         what: format!("slots {} have no replica: they are lost with this node", master.slots.join(" ")),
-        remedy: vec!["add one: holdfast cluster add NEW:PORT --replica".to_owned()],
+        remedy: vec![format!(
+            "add one: holdfast cluster add NEW:PORT --replica --host {} --port {}",
+            master.host, master.port
+        )],
     };
     masters().filter(|master| !has_replica(master)).map(problem).collect()
 }

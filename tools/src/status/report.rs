@@ -6,6 +6,10 @@ use serde::Serialize;
 
 /// State of a master that may not lead, because its directory may be older than what was acknowledged.
 pub const LACKS_WRITES: &str = "DOWN: may lack its shard's newest writes";
+/// State of a replica in sync whose master is gone, and that is configured not to take over.
+pub const NOT_PROMOTED: &str = "master gone: MAY NOT TAKE OVER";
+/// State of a master that has fewer replicas than `min-replicas-to-write`.
+pub const TOO_FEW_REPLICAS: &str = "TAKES NO WRITES: too few replicas";
 /// State of a node that runs and refuses the password.
 pub const OTHER_PASSWORD: &str = "other password";
 
@@ -38,6 +42,10 @@ pub struct Node {
     pub is_copy: bool,
     /// It votes in the metadata group.
     pub votes: bool,
+    /// It says that it cannot use a vote.
+    pub cannot_vote: bool,
+    /// It is a replica that is not promoted (`cluster-replica-no-failover`).
+    pub is_never_promoted: bool,
     /// It runs, serves, and is in sync.
     pub is_well: bool,
     /// Its state in a few words.
@@ -97,6 +105,8 @@ pub struct Shard {
     pub copies: usize,
     /// The machines that these nodes are on.
     pub machines: BTreeSet<String>,
+    /// The number of these machines that have a node which may lead.
+    pub leading_machines: usize,
 }
 
 /// Something that needs attention.

@@ -1,9 +1,9 @@
 //! Are we safe now, and how far from trouble? Pure functions of what the nodes report.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::placement;
-use super::report::{LACKS_WRITES, Node, Problem, Shard};
+use super::report::{LACKS_WRITES, NOT_PROMOTED, Node, Problem, Shard, TOO_FEW_REPLICAS};
 use crate::print::human_bytes;
 use crate::wal::time::utc;
 
@@ -20,7 +20,9 @@ pub fn shards(nodes: &[Node]) -> Vec<Shard> {
         .map(|owner| {
             let is_member = |node: &&Node| node.id == owner.id || node.master.as_ref() == Some(&owner.id);
             let copies: Vec<&Node> = nodes.iter().filter(is_member).filter(|node| node.is_copy).collect();
+            let may_lead = copies.iter().filter(|node| !node.is_never_promoted);
             Shard {
+                leading_machines: may_lead.map(|node| &node.machine).collect::<BTreeSet<_>>().len(),
                 slots: owner.slots.clone(),
                 copies: copies.len(),
                 machines: copies.iter().map(|node| node.machine.clone()).collect(),
@@ -32,10 +34,10 @@ pub fn shards(nodes: &[Node]) -> Vec<Shard> {
 /// How many machines may fail at once, whichever they are, so that each shard still has a copy and a majority
 /// of the voters is left.
 pub fn machines_that_may_fail(nodes: &[Node], shards: &[Shard]) -> usize {
-    let by_copies = shards.iter().map(|shard| shard.machines.len().saturating_sub(1)).min().unwrap_or(0);
+    let by_copies = shards.iter().map(|shard| shard.leading_machines.saturating_sub(1)).min().unwrap_or(0);
     let voters = nodes.iter().filter(|node| node.votes).count();
     let mut living: BTreeMap<&str, usize> = BTreeMap::new();
-    for node in nodes.iter().filter(|node| node.votes && node.is_alive) {
+    for node in nodes.iter().filter(|node| node.votes && node.is_alive && !node.cannot_vote) {
         *living.entry(&node.machine).or_default() += 1;
     }
     let mut left: usize = living.values().sum();
@@ -52,7 +54,9 @@ pub fn machines_that_may_fail(nodes: &[Node], shards: &[Shard]) -> usize {
 pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
     let of_nodes = nodes.iter().flat_map(|node| {
         let found = [
-            state(node),
+            state(node, nodes),
+            vote(node),
+            keys_without_slots(node),
             memory(node),
             disk(node),
             checkpoints(node),
@@ -70,27 +74,48 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
 
 type Found = Option<(String, String)>;
 
-fn state(node: &Node) -> Found {
+fn state(node: &Node, nodes: &[Node]) -> Found {
     if node.is_well {
         return None;
     }
     let begins = |text: &str| node.state.starts_with(text);
     let remedy = match () {
         () if node.state == LACKS_WRITES => {
+            // The command is refused for a member that has less than another one.
+            let replicas = nodes.iter().filter(|other| other.master.as_ref() == Some(&node.id));
+            let fullest = replicas.chain([node]).max_by_key(|member| member.written_lsn).unwrap_or(node);
             let way_out = format!(
                 "start the nodes that have them; if their data are lost for good: holdfast cluster accept-loss {}",
-                node.address
+                fullest.address
             );
             return Some((node.state.clone(), way_out));
         }
         () if begins("FAILED: most") => "look at the network between the nodes, and at its log",
         () if !node.is_alive => "start it; if its disk or machine is lost, replace it",
+        () if node.state == TOO_FEW_REPLICAS => "start or add replicas, or lower min-replicas-to-write",
+        () if node.state == NOT_PROMOTED => "start its master, or on it: CLUSTER FAILOVER FORCE",
         () if begins("TAKES NO WRITES") => "free space on its disk, or replace the disk",
         () if begins("master gone: WILL") => "nothing: it takes over in a moment",
         () if begins("master gone") || begins("DOWN") => "start the nodes that do not answer",
         () => "nothing if it was just started; else its log says why",
     };
     Some((node.state.clone(), remedy.to_owned()))
+}
+
+fn vote(node: &Node) -> Found {
+    node.cannot_vote.then(|| {
+        let what = "it cannot vote: its metadata log cannot be written, or it is stopping";
+        (what.to_owned(), "look at its log and its disk, and restart it".to_owned())
+    })
+}
+
+fn keys_without_slots(node: &Node) -> Found {
+    let keys = node.keys.filter(|keys| *keys > 0 && node.master.is_none() && node.slots.is_empty())?;
+    let what = format!("it has no slots, but {keys} keys that no client reaches");
+    Some((
+        what,
+        "CLUSTER FORGET of its shard's nodes sets them aside; FLUSHALL there deletes them".to_owned(),
+    ))
 }
 
 fn memory(node: &Node) -> Found {
@@ -185,7 +210,11 @@ mod tests {
         let mut nodes = three_machines();
         assert_eq!(spare(&nodes), 1);
         assert_eq!(shards(&nodes)[0].machines.len(), 2);
-        nodes[3].is_copy = false;
+        nodes[3].is_never_promoted = true;
+        assert_eq!(spare(&nodes), 0, "the only other copy of a shard may not lead");
+        (nodes[3].is_never_promoted, nodes[0].cannot_vote) = (false, true);
+        assert_eq!(spare(&nodes), 0, "a voter's Raft has stopped");
+        (nodes[0].cannot_vote, nodes[3].is_copy) = (false, false);
         assert_eq!(spare(&nodes), 0, "the only other copy of a shard is out of sync");
         let mut nodes = three_machines();
         (nodes[0].votes, nodes[4].votes) = (false, true);

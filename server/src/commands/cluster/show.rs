@@ -56,6 +56,7 @@ pub fn info(view: &View, handle: &Handle) -> String {
     field("cluster_metadata_voter_zones", &zones.len());
     if let Some(myself) = view.nodes.iter().find(|node| node.myself) {
         field("cluster_my_zone", &myself.record.zone.0);
+        field("cluster_can_vote", &u8::from(!myself.liveness.cannot_vote));
     }
     text
 }
