@@ -240,6 +240,14 @@ fn a_result_that_the_disk_has_no_space_for_is_refused_and_changes_nothing() {
     assert_eq!(client.call(&["LLEN", "list"]).integer(), 1);
     // The log needs only the names for this.
     assert!(client.call(&["RENAME", "value", "{value}:new"]).is_ok());
+    // Each of these fits alone. In one packet they all run before the first is written.
+    std::fs::remove_file(disk.path.join("ballast")).unwrap();
+    fill(&disk.path.join("ballast"), 30 << 20);
+    let copies =
+        ["one", "two", "three"].map(|to| holdfast_tests::client::encode(&["COPY", "{value}:new", to]));
+    client.send_raw(&copies.concat()).unwrap();
+    let replies = [(); 3].map(|()| client.read().expect("no write waits for space"));
+    assert!(replies[2].is_error_code("MISCONF"), "{replies:?}");
 }
 
 #[test]

@@ -96,10 +96,13 @@ impl Log {
     }
 
     /// Whether the disk has space for a change of this many bytes. For a short one the log keeps a reserve.
+    /// Records that wait to be written come first.
     #[inline]
     pub fn has_space_for(&self, bytes: u64) -> bool {
-        bytes <= self.reserve.bytes() / 2
-            || files::free_bytes(&self.directory).map_or(true, |free_bytes| free_bytes >= bytes)
+        bytes <= self.reserve.bytes() / 2 || {
+            let waiting = self.end().lsn.0.saturating_sub(self.positions().written_lsn().0);
+            files::free_bytes(&self.directory).map_or(true, |free_bytes| free_bytes >= waiting + bytes)
+        }
     }
 
     /// Takes the disk for full until it has this many free bytes: the log may not use the last of them,

@@ -10,8 +10,8 @@ use holdfast_ids::{Lsn, ShardId};
 use super::error::OpenError;
 use super::format::{
     FOOTER_SIZE, FOUND_RECORD_MAX, Mark, RECORD_HEADER_SIZE, RECORD_SIZE_MAX, RecordFault, RecordHeader,
-    RecordView, SEGMENT_HEADER_SIZE, Seal, SegmentHeader, claimed_header, decode_record, next_sound_record,
-    record_slot, view_checked_record,
+    RecordView, SEGMENT_HEADER_SIZE, Seal, SegmentHeader, claimed_header, claimed_wall_clock_ms,
+    decode_record, next_sound_record, record_slot, view_checked_record,
 };
 use super::segment::{ActiveSegment, SealedSegment, offset_of};
 use crate::platform::files::File;
@@ -235,12 +235,27 @@ impl<'s> SegmentScan<'s> {
     pub(super) fn end_of_bad_record(&self, before: Option<&RecordHeader>) -> Option<Lsn> {
         /// Workers read the clock before they append.
         const CLOCK_MS: u64 = 1000;
-        let (header, length) = claimed_header(&self.buffer[self.next..])?;
-        let is_later = before.is_none_or(|before| {
-            header.epoch >= before.epoch && header.wall_clock_ms + CLOCK_MS >= before.wall_clock_ms
+        /// No node has run for longer since its last record.
+        const PAUSE_MS_MAX: u64 = 10 * 365 * 86_400_000;
+        let bytes = &self.buffer[self.next..];
+        let used = bytes.iter().rposition(|byte| *byte != 0)? + 1;
+        let fits =
+            |length: usize| self.segment.offset_of(self.lsn().advance(length as u64)) <= self.segment.length;
+        let claimed = claimed_header(bytes).filter(|(_, length)| fits(*length));
+        // Any one field of the header may be the damaged one. Old bytes are of an earlier time, and more of
+        // them follow.
+        let has_later_time = before.zip(claimed_wall_clock_ms(bytes)).is_some_and(|(before, at_ms)| {
+            (before.wall_clock_ms.saturating_sub(CLOCK_MS)..before.wall_clock_ms.saturating_add(PAUSE_MS_MAX))
+                .contains(&at_ms)
         });
-        let end = self.lsn().advance(length as u64);
-        (is_later && self.segment.offset_of(end) <= self.segment.length).then_some(end)
+        let is_last =
+            claimed.is_some_and(|(_, length)| before.is_none() || used <= length && length < bytes.len());
+        let length = match claimed {
+            Some((_, length)) if used + RECORD_HEADER_SIZE > bytes.len() => length,
+            Some((_, length)) => length.max(used),
+            None => used,
+        };
+        (has_later_time || is_last).then(|| self.lsn().advance(length as u64))
     }
 
     fn find_sound_record(&self, offsets: Range<usize>) -> Option<usize> {

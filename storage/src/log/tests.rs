@@ -411,6 +411,30 @@ fn a_bad_record_with_sound_ones_behind_it_is_damage_until_the_machine_boots_and_
     assert_eq!((recovery.end, records_in(&recovery.set_aside.unwrap())), (third, (0, 1)));
 }
 
+/// The store distrusts a log of which something was set aside, so other members of the shard decide.
+#[test]
+fn the_last_record_is_set_aside_whichever_byte_of_it_is_damaged() {
+    let directory = tempfile::tempdir().unwrap();
+    let (log, ..) = open(directory.path()).unwrap();
+    let [_, last, end] = [(); 3].map(|()| append(&log, 5, b"some bytes"));
+    drop(log);
+    wait_until_closed(directory.path());
+    let name =
+        files::list(directory.path()).unwrap().into_iter().find(|name| name.ends_with(".wal")).unwrap();
+    let path = directory.path().join(name);
+    let bytes = std::fs::read(&path).unwrap();
+    for at in offset_of(last, Lsn::ZERO)..offset_of(end, Lsn::ZERO) {
+        let mut changed = bytes.clone();
+        changed[at as usize] = if changed[at as usize] == 0 { 0x80 } else { 0 };
+        std::fs::write(&path, changed).unwrap();
+        let found =
+            recovery::find_segments(directory.path(), None, false, LogPoint::default(), config().boot);
+        let mut ignore = |_: &RecordView<'_>| -> Result<(), VisitError> { Ok(()) };
+        let found = recovery::read_all(found.unwrap(), Lsn::ZERO, &mut ignore).unwrap();
+        assert!(found.end_lsn == last && found.cut_end >= end, "offset {at}: {found:?}");
+    }
+}
+
 #[test]
 fn the_durable_position_moves_only_with_a_sync() {
     let directory = tempfile::tempdir().unwrap();

@@ -228,6 +228,12 @@ pub fn claimed_header(bytes: &[u8]) -> Option<(RecordHeader, usize)> {
     (RECORD_HEADER_SIZE..=RECORD_SIZE_MAX).contains(&length).then_some((record.header, length))
 }
 
+/// The time that the record at the beginning of `bytes` claims. It is not checked. `None` when the bytes end
+/// before it.
+pub fn claimed_wall_clock_ms(bytes: &[u8]) -> Option<u64> {
+    bytes.first_chunk::<RECORD_HEADER_SIZE>().map(|header| u64_at(header, RECORD_HEADER_SIZE - 8))
+}
+
 /// The slot that the record at the beginning of `bytes` claims. It is not checked. `None` when the bytes end
 /// before it.
 pub fn record_slot(bytes: &[u8]) -> Option<u16> {
