@@ -214,8 +214,9 @@ impl Cluster {
         let lacks_writes = self.table.get(register.master).is_some_and(|peer| {
             let at = peer.header.as_ref().and_then(|header| header.positions);
             // Alone in sync, it leads with what a power cut has left, but not with an older directory.
-            let lacks = if register.in_sync.len() > 1 { peer.lacks } else { peer.lacks_synced };
-            lacks.is_some() && at.is_some_and(|at| at.fence < register.epoch)
+            let lacks =
+                if register.in_sync.len() > 1 { peer.lacks.is_some() } else { peer.lacks_synced.is_some() };
+            lacks && at.is_some_and(|at| at.fence < register.epoch)
         });
         if lacks_writes && !register.replicas.is_empty() && self.settings.compares_logs {
             return true;
