@@ -1,6 +1,8 @@
 //! What replication and the cluster's core take from the configuration: settings that can change while the
 //! node runs, and secrets.
 
+use std::net::IpAddr;
+
 use holdfast_cluster::Settings;
 use holdfast_cluster::change::NodeAddress;
 use holdfast_replication::Announced;
@@ -27,6 +29,16 @@ pub fn bus_port(config: &Config) -> Result<u16, String> {
         }),
         port => Ok(port),
     }
+}
+
+/// The address from which this node connects to others. They tell a node from its copy by that address, so a
+/// cluster node that listens on a single one uses it.
+pub fn source_address(config: &Config) -> Option<IpAddr> {
+    let listens_on = match &config.bind[..] {
+        [only] if config.cluster_enabled => only.parse().ok().filter(|ip: &IpAddr| !ip.is_unspecified()),
+        _ => None,
+    };
+    config.bind_source_addr.or(listens_on)
 }
 
 /// What a cluster node whose bus has this port tells others about itself.

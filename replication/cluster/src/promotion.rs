@@ -249,7 +249,8 @@ impl Election<'_> {
         match member {
             Some(member) if wins(member) => Decision::Promote(candidate),
             Some(member) if wins_with_loss(member) => Decision::PromoteUnclean(candidate),
-            Some(s) if s.health != Health::Failed && self.watched_ms < CANDIDATE_WAIT_MS_MAX => {
+            // A master that waits for an operator counts as failed until it leads, although it is heard.
+            Some(s) if (s.health != Health::Failed || s.heard) && self.watched_ms < CANDIDATE_WAIT_MS_MAX => {
                 Decision::Wait
             }
             _ => Decision::Reopen,

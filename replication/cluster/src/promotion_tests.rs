@@ -188,6 +188,7 @@ fn a_forced_candidate_wins_or_the_election_is_reopened() {
     assert_eq!(forced(4999, silent(2)), Decision::Wait);
     assert_eq!(forced(5000, silent(2)), Decision::Reopen);
     assert_eq!(forced(0, dead(2)), Decision::Reopen);
+    assert_eq!(forced(0, MemberState { heard: true, ..dead(2) }), Decision::Wait, "it is back");
     let barred = MemberState { no_failover: true, ..answered(2, 1) };
     assert_eq!(forced(0, barred), Decision::Promote(node_id(2)), "an operator may choose it");
 }

@@ -292,6 +292,12 @@ impl Driver {
                 self.group.note_ended(node);
                 self.feed(Input::ConnectionRefused(node)).await;
             }
+            ConnectionEvent::LeftSilently { address } => {
+                let hears_leader = self.cluster.view().leader.is_some() && self.group.has_leader();
+                if !hears_leader && !self.is_copy {
+                    self.links.look_at(address);
+                }
+            }
             ConnectionEvent::NotTaken { verdict, start } => self.on_not_taken(start, verdict).await,
             ConnectionEvent::Unreached { address, error } => {
                 let target = Target { ip: address.ip().to_string(), bus_port: address.port() };

@@ -94,10 +94,10 @@ pub async fn connect(
 /// # Errors
 /// When the operating system cannot do it; the connection is closed then.
 pub fn adopt(connection: BusConnection) -> io::Result<BusConnection> {
-    let BusConnection { peer, start, reader, writer } = connection;
+    let BusConnection { peer, start, bus_port, reader, writer } = connection;
     let ((reader, make_reader), (writer, make_writer)) = (reader.into_parts(), writer.into_parts());
     let (reader, writer) = platform::adopt(reader, writer)?;
-    Ok(BusConnection { peer, start, reader: make_reader(reader), writer: make_writer(writer) })
+    Ok(BusConnection { peer, start, bus_port, reader: make_reader(reader), writer: make_writer(writer) })
 }
 
 /// Has small packets sent at once, and a lost peer noticed.

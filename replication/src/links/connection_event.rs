@@ -39,6 +39,12 @@ pub enum ConnectionEvent {
         /// The node.
         node: NodeId,
     },
+    /// A node has dialed this one, and hung up without a message. If it does not take this process for its
+    /// node, only a connection in the other direction shows that.
+    LeftSilently {
+        /// Where its bus is.
+        address: SocketAddr,
+    },
     /// A member does not take this process for the node whose directory it has.
     NotTaken {
         /// Why.

@@ -101,18 +101,25 @@ async fn accept_hello(common: &Common, stream: TcpStream, from: SocketAddr) -> O
 
 async fn read_gossip(common: &Common, connection: BusConnection, from: SocketAddr) {
     // Kept, because dropping the writer would close the connection.
-    let BusConnection { peer, start, mut reader, writer: _writer } = connection;
+    let BusConnection { peer, start, bus_port, mut reader, writer: _writer } = connection;
     let starts = common.me.identity().starts;
     let _listed = common.connection_list.enter(false, peer, Arc::new(AtomicUsize::new(0)));
+    let mut has_spoken = false;
     loop {
         let body = match reader.next().await {
             Ok(Some(body)) => body,
-            Ok(None) => return,
+            Ok(None) if has_spoken => return,
+            Ok(None) => {
+                let address = SocketAddr::new(from.ip().to_canonical(), bus_port);
+                // Sending fails only when the driver has ended.
+                return drop(common.events.send(ConnectionEvent::LeftSilently { address }).await);
+            }
             Err(error) => {
                 tracing::debug!(%error, %peer, "a gossip connection broke");
                 return;
             }
         };
+        has_spoken = true;
         let message = match gossip::decode(&body) {
             Ok(message) if message.header.sender == peer => Box::new(message),
             Ok(message) => {

@@ -144,14 +144,16 @@ impl GossipSender {
                 }
                 Err(error) => {
                     self.log_failed_dial(&error);
-                    let event = match self.node {
-                        Some(node) => not_taken(&error).or_else(|| self.event_of_failure(node, &error)),
+                    let verdict = not_taken(&error);
+                    let failure = match self.node {
+                        Some(_) if verdict.is_some() => None,
+                        Some(node) => self.event_of_failure(node, &error),
                         None => Some(ConnectionEvent::Unreached { address: self.address, error }),
                     };
-                    if let Some(event) = event
-                        && self.common.events.send(event).await.is_err()
-                    {
-                        return;
+                    for event in verdict.into_iter().chain(failure) {
+                        if self.common.events.send(event).await.is_err() {
+                            return;
+                        }
                     }
                 }
             }

@@ -63,7 +63,7 @@ impl Node {
                     assert!(from.ip().is_loopback());
                     return (message.header.sender, message.header.epoch.0);
                 }
-                ConnectionEvent::Link { .. } => {}
+                ConnectionEvent::Link { .. } | ConnectionEvent::LeftSilently { .. } => {}
                 other => panic!("{other:?}"),
             }
         }

@@ -18,7 +18,7 @@ use super::{forgotten, proposals};
 /// Answers one request after the other until the connection ends. `run` returns this node's present run of
 /// Raft, if it is in a group.
 pub async fn serve(run: impl Fn() -> Option<Arc<Run>>, connection: BusConnection) {
-    let BusConnection { peer, start, mut reader, mut writer } = connection;
+    let BusConnection { peer, start, mut reader, mut writer, .. } = connection;
     let talk = async {
         while let Some(question) = reader.next().await? {
             let run = run();

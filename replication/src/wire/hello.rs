@@ -272,6 +272,8 @@ pub struct Connection<R, W> {
     pub peer: NodeId,
     /// Which start of that node it is.
     pub start: Incarnation,
+    /// The port of that node's bus, as it announces it.
+    pub bus_port: u16,
     /// The receiving half.
     pub reader: FrameReader<R>,
     /// The sending half.
@@ -373,6 +375,7 @@ async fn dial_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     Ok(Connection {
         peer: found,
         start: Incarnation(start.incarnation),
+        bus_port: start.bus_port,
         reader: reader.for_kind(kind, seals.from_listener),
         writer: writer.for_kind(kind, seals.from_dialer),
     })
@@ -431,6 +434,7 @@ async fn accept_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     Ok(Connection {
         peer: claimed,
         start: Incarnation(hello.start.incarnation),
+        bus_port: hello.start.bus_port,
         reader: reader.for_kind(kind, seals.from_dialer),
         writer: writer.for_kind(kind, seals.from_listener),
     })

@@ -37,7 +37,7 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "bind-source-addr",
-        "Other nodes cannot be reached while the machine lacks the address; Redis: the system chooses one then.",
+        "A cluster node with a single address in `bind` uses that one if this is empty. Other nodes cannot be reached while the machine lacks the address; Redis: the system chooses one then.",
     ),
     ("tls-protocols", "Older versions are refused."),
     (

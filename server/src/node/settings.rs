@@ -28,7 +28,7 @@ impl Node {
                 }
                 "maxmemory-policy" => self.report_memory_left(),
                 "maxclients" => file_limit::apply(&config),
-                "bind-source-addr" => platform::set_source_address(config.bind_source_addr),
+                "bind-source-addr" => platform::set_source_address(bus_settings::source_address(&config)),
                 "latency-monitor-threshold" => self.latency.configure(config.latency_monitor_threshold),
                 "appendfsync" => {
                     self.store.log().set_fsync_policy(config.fsync_policy());

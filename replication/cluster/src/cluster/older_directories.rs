@@ -44,13 +44,16 @@ impl Cluster {
         }
     }
 
-    /// Whether this node is a master whose log lacks what a voter has heard to be on its disk. A log that an
-    /// operator has given up (`holdfast salvage`) has no end.
+    /// Whether this node is in sync by the register, and its log lacks what a voter has heard to be on its
+    /// disk. A log that an operator has given up (`holdfast salvage`) has no end.
     pub(super) fn is_older_than_remembered(&self) -> bool {
         let mine =
             self.positions.filter(|mine| mine.written != LogPoint::default() || mine.durable_lsn.0 == 0);
         let lacks = mine.zip(self.had_synced).is_some_and(|(mine, synced)| mine.lacks(synced));
-        lacks && self.settings.compares_logs && self.registry.is_master(self.me)
+        let is_in_sync = || {
+            self.registry.shard_of(self.me).is_some_and(|(_, register)| register.in_sync.contains(&self.me))
+        };
+        lacks && self.settings.compares_logs && is_in_sync()
     }
 
     /// Whether this node, which is to lead after a start, has no less than the voters remember and the others
