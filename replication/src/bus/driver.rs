@@ -130,6 +130,8 @@ pub struct Driver {
     is_stopping: bool,
     /// CLUSTER RESET is under way, so being removed from the cluster is expected.
     is_resetting: bool,
+    /// When this node last was the master of slots without a lease.
+    without_lease_ms: u64,
     /// A change of the in-sync set is proposed and not decided yet.
     is_changing_in_sync: bool,
     /// Requests that wait until this replica is out of the in-sync set.

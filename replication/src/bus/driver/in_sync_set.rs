@@ -11,6 +11,10 @@ use crate::platform;
 use crate::requests::{Answer, RequestFailure};
 use crate::stream::replicas::InSyncChange;
 
+/// A master drops a replica that lags only when it has had its lease without a break for this long: more than
+/// a lease outlasts a moment of connection.
+const STEADY_LEASE_MS: u64 = 2000;
+
 impl Driver {
     /// Asks the metadata group to drop lagging replicas from the in-sync set, and to add those that have
     /// caught up. The register also gets the `write-ack` by which this master acknowledges.
@@ -18,6 +22,10 @@ impl Driver {
         let registry = self.group_state.borrow().registry.clone();
         let me = self.me.identity().node;
         let Some((shard, register)) = registry.shard_of(me) else { return };
+        let (now_ms, has_lease) = (platform::now_ms(), self.stream.replicas.has_lease());
+        if !has_lease && registry.serves_slots(me) {
+            self.without_lease_ms = now_ms;
+        }
         if self.is_changing_in_sync || register.master != me || register.pending.is_some() {
             return;
         }
@@ -31,9 +39,13 @@ impl Driver {
         if from != register.in_sync || generation != register.generation {
             return;
         }
-        // The replicas may be silent because nothing reaches this node. Alone in the set, it could not be
-        // replaced.
-        if !to.is_superset(&from) && !self.stream.replicas.has_lease() {
+        // // The replicas may be silent because nothing reaches this node, or reached it until a moment ago.
+        // Alone in the set, it could not be replaced.
+        let is_steady = now_ms - self.without_lease_ms >= self.config.replica_lag_max_ms.min(STEADY_LEASE_MS);
+        let leaves = |node: &NodeId| {
+            matches!(self.stream.replicas.why_dropped(*node), None | Some(OutOfSyncReason::Left))
+        };
+        if from.difference(&to).any(|node| !has_lease || !is_steady && !leaves(node)) {
             return;
         }
         for node in from.difference(&to) {

@@ -76,6 +76,22 @@ impl LeavingCopy {
         )))
     }
 
+    /// Returns when the master of this replica answers, or the shard has no slots. A replica that joins
+    /// another shard keeps nothing, and even one that is out of sync may be all that is left.
+    ///
+    /// # Errors
+    /// When the master does not answer.
+    pub(super) async fn check_master(&self) -> Result<(), RequestFailure> {
+        let registry = self.group_state.borrow().registry.clone();
+        let shard = registry.shard_of(self.of).filter(|(shard, _)| registry.slots.owns_any(*shard));
+        match shard {
+            Some((_, register)) if !self.answers(register.master, &registry).await => Err(RequestFailure::Refused(
+                "ERR This replica's master does not answer, so its data may be the last copy. Try again when the shard has a master that serves".into(),
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Whether the process that the registry has as this node runs now. A new connection shows that. What was
     /// heard of it lately does not.
     async fn answers(&self, node: NodeId, registry: &Registry) -> bool {

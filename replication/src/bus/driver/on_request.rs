@@ -6,7 +6,7 @@ use holdfast_cluster::join::Target;
 use holdfast_ids::{NodeId, SlotRange};
 use tokio::sync::oneshot;
 
-use super::Driver;
+use super::{Driver, TaskResult};
 use crate::bus::leave_requests::AfterLeaving;
 use crate::platform;
 use crate::requests::{Answer, FailoverMode, Request, RequestFailure};
@@ -17,13 +17,14 @@ impl Driver {
     /// Carries out a request, or begins to.
     pub(super) async fn on_request(&mut self, request: Request, answer: Answer) {
         let out = match request {
-            // An in-sync replica that joins another shard takes a copy of the data away.
+            // A replica that joins another shard takes a copy of the data away.
             Request::Propose(change @ Change::Replicate { node, master, .. })
-                if node == self.me.identity().node
-                    && self.leads_another_shard(master)
-                    && self.must_ask_master_to_leave() =>
+                if node == self.me.identity().node && self.leads_another_shard(master) =>
             {
-                return self.leave_in_sync_set_first(AfterLeaving::Propose(change), answer);
+                return match self.must_ask_master_to_leave() {
+                    true => self.leave_in_sync_set_first(AfterLeaving::Propose(change), answer),
+                    false => self.leave_shard(change, answer),
+                };
             }
             Request::Propose(change @ Change::ForgetNode { node, .. }) => {
                 return self.forget(node, change, answer);
@@ -85,6 +86,19 @@ impl Driver {
             Some(Ok(())) | None => Ok(Outcome::Done),
         };
         answer.send(result).ok();
+    }
+
+    /// CLUSTER REPLICATE on a node that is not in sync with another master.
+    fn leave_shard(&self, change: Change, answer: Answer) {
+        let (group, result_sender) = (self.group.clone(), self.result_sender.clone());
+        let copy = self.leaving_copy(self.me.identity().node);
+        platform::spawn(async move {
+            let result = match copy.check_master().await {
+                Ok(()) => group.propose(change).await.map_err(RequestFailure::from),
+                Err(failure) => Err(failure),
+            };
+            result_sender.send(TaskResult::Proposed(answer, result)).ok();
+        });
     }
 
     /// Moves slots to another master. If this node is their master, it is the source; else their master is

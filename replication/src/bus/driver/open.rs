@@ -159,6 +159,7 @@ impl Driver {
             is_start_noted: false,
             is_stopping: false,
             is_resetting: false,
+            without_lease_ms: 0,
             is_changing_in_sync: false,
             leave_requests: LeaveRequests::default(),
             needs_election: None,
