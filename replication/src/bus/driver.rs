@@ -548,7 +548,8 @@ impl Driver {
                     Some(refusal) => refusal.to_string(),
                     None => format!(
                         "ERR {}:{} does not answer: is a node running there, can its bus port be reached from here, and has it the same \
-                         cluster-secret? The log of both nodes says more",
+                         cluster-secret? The log of both nodes says more. If CLUSTER NODES lists it all the same, it announces an address \
+                         at which it cannot be reached: mend cluster-announce-ip there",
                         target.ip, target.bus_port
                     ),
                 };

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -125,7 +126,11 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         let functions: Vec<u8> = known.call(&["FUNCTION", "DUMP"])?;
         new.call_with::<()>(&["FUNCTION", "RESTORE"], &[&functions])?;
         known.set_answer_timeout(JOIN_TIMEOUT)?;
-        known.call::<()>(&["CLUSTER", "MEET", host, &port.to_string()])?;
+        // MEET takes no host name.
+        let found = (host, port).to_socket_addrs().with_context(|| format!("look up {host}"))?;
+        let address =
+            found.min_by_key(SocketAddr::is_ipv6).with_context(|| format!("{host} has no address"))?;
+        known.call::<()>(&["CLUSTER", "MEET", &address.ip().to_string(), &port.to_string()])?;
         let began = Instant::now();
         // The new node must know that it is a member, too: slots can only move to a node that reports itself
         // as a master of this cluster.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use holdfast_ids::Cause;
 use serde::Serialize;
 
@@ -18,6 +18,8 @@ use crate::nodes::{NodeClient, NodeLine};
 pub const WILL_TAKE_OVER: &str = "master gone: WILL TAKE OVER";
 /// State of a replica that lacks its shard's newest writes and has no master.
 pub const OUT_OF_SYNC: &str = "master gone: OUT OF SYNC";
+/// State of a node at whose address another one answers.
+const ANOTHER_NODE: &str = "GONE: another node has its address";
 /// How long a node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -61,10 +63,14 @@ impl ClusterState {
     pub fn ask(host: &str, port: u16, password: Option<&str>) -> Result<Self> {
         let mut entry = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, password)?;
         let info = entry.fields(&["CLUSTER", "INFO"])?;
+        let is_copy = info.get("cluster_down_reason").is_some_and(|reason| reason == Cause::Copy.name());
+        ensure!(
+            !is_copy,
+            "{host}:{port} runs on a copy of a node's directory, and takes part in nothing: ask another node"
+        );
         let lines = entry.cluster_nodes()?;
         let answers: Vec<Result<Fields>> = std::thread::scope(|scope| {
-            let asked: Vec<_> =
-                lines.iter().map(|line| scope.spawn(|| ask_node(&line.host, line.port, password))).collect();
+            let asked: Vec<_> = lines.iter().map(|line| scope.spawn(|| ask_node(line, password))).collect();
             let answers = asked.into_iter().map(|asked| asked.join());
             answers.map(|answer| answer.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer")))).collect()
         });
@@ -130,7 +136,10 @@ impl ClusterState {
         for node in &mut nodes {
             let is_in_sync = || matches!(node.state.as_str(), "in sync" | "follows");
             let is_marked = || lines.iter().any(|line| line.id == node.id && line.has("insync"));
-            node.is_copy = node.is_alive && (node.master.is_none() || is_in_sync() || is_marked());
+            let may_lack_writes = all.get(&node.id).and_then(|own| own.get("log_may_lack_writes"));
+            node.is_copy = node.is_alive
+                && may_lack_writes.is_none_or(|may| may != "1")
+                && (node.master.is_none() || is_in_sync() || is_marked());
         }
         let place = |node: &Node| {
             let master = node.master.as_ref().unwrap_or(&node.id);
@@ -174,9 +183,11 @@ impl ClusterState {
     }
 }
 
-fn ask_node(host: &str, port: u16, password: Option<&str>) -> Result<Fields> {
+fn ask_node(line: &NodeLine, password: Option<&str>) -> Result<Fields> {
     let deadline = Instant::now() + ANSWER_TIMEOUT;
-    let mut client = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, password)?;
+    let mut client = NodeClient::connect_within(ANSWER_TIMEOUT, &line.host, line.port, password)?;
+    // A node whose disk was lost starts empty at its old address.
+    ensure!(client.call::<String>(&["CLUSTER", "MYID"])? == line.id, ANOTHER_NODE);
     let mut all = Fields::new();
     for words in [["INFO", "everything"], ["CLUSTER", "INFO"]] {
         let left = deadline.saturating_duration_since(Instant::now());
@@ -270,6 +281,7 @@ fn keys_of_database(name: &str, value: &str) -> Option<u64> {
 
 fn state_without_answer(line: &NodeLine, error: &anyhow::Error) -> String {
     match () {
+        () if error.to_string() == ANOTHER_NODE => ANOTHER_NODE.to_owned(),
         () if line.has("fail") => "FAILED".to_owned(),
         () if has_other_password(error) => OTHER_PASSWORD.to_owned(),
         () => "NO ANSWER".to_owned(),
