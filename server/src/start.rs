@@ -208,7 +208,7 @@ fn serve(store: Arc<Store>, config: SharedConfig, snapshot: &Config) -> Result<(
         let with_tls = listener::bind(&snapshot.bind, snapshot.tls_port, backlog, "tls-port")?;
         listeners.extend(with_tls.into_iter().map(|listener| (listener, Some(tls.clone()))));
     }
-    platform::set_source_address(bus_settings::source_address(&snapshot));
+    platform::set_source_address(bus_settings::source_address(snapshot));
     let parts = BusParts::default();
     let (senders, receivers): (Vec<_>, Vec<_>) = (0..workers).map(|_| mpsc::unbounded_channel()).unzip();
     let (mut cluster, mut standalone) = (None, None);

@@ -1,6 +1,9 @@
 //! All nodes of a cluster come back with other addresses at once, as containers do.
 
 use holdfast_tests::cluster::{ClusterUnderTest, PATIENCE, Suite, redis_cli, text_of};
+use holdfast_tests::process::Node;
+
+use crate::data_directories::copy;
 
 const SUITE: Suite = Suite {
     binary: env!("CARGO_BIN_EXE_holdfast-under-test"),
@@ -37,10 +40,18 @@ fn a_cluster_serves_again_after_all_its_nodes_have_come_back_with_other_addresse
     start_at(&mut cluster, 1, 0, &[]);
     cluster.form();
     wait_until_it_serves(&cluster, "the first write");
+    let (seed, older) = (cluster.directory_of(2), cluster.directory().join("older"));
+    cluster.kill9_all();
+    copy(&seed, &older);
     start_at(&mut cluster, 1, 1, &[]);
     wait_until_it_serves(&cluster, "nodes that have each other's addresses");
+    cluster.wait_replicas_caught_up();
+    cluster.kill9_all();
+    std::fs::remove_dir_all(&seed).unwrap();
+    std::fs::rename(&older, &seed).unwrap();
     start_at(&mut cluster, 2, 0, &["--cluster-seeds", "127.0.2.3"]);
-    wait_until_it_serves(&cluster, "nodes that know where one of them is");
+    wait_until_it_serves(&cluster, "nodes that know where one of them is, which has an older directory");
+    cluster.wait_replicas_caught_up();
     start_at(&mut cluster, 3, 0, &["--cluster-seeds", ""]);
     let port = cluster.nodes[0].port.to_string();
     for other in 2..=6 {
@@ -50,4 +61,17 @@ fn a_cluster_serves_again_after_all_its_nodes_have_come_back_with_other_addresse
     wait_until_it_serves(&cluster, "nodes that one of them has met");
     let length = redis_cli(&["-c", "-h", "127.0.3.1", "-p", &port, "STRLEN", "key"]);
     assert_eq!(text_of(&length).trim(), "4", "no acknowledged write is lost");
+
+    // A clone with its node's configuration, at another address of the same machine.
+    cluster.pause(0);
+    copy(&cluster.directory_of(0), &cluster.directory_of(6));
+    cluster.resume(0);
+    let options = [&secret[..], &["--cluster-enabled", "yes", "--cluster-announce-ip", "127.0.3.1"]].concat();
+    let mut clone = Node::new(SUITE.binary, &cluster.directory_of(6), &options);
+    clone.set_address([127, 0, 3, 9].into(), cluster.nodes[0].port);
+    clone.start();
+    cluster.wait_until("the clone to notice that it is one", PATIENCE, || {
+        assert!(!cluster.nodes[0].log().contains("this directory is older"), "{}", cluster.logs());
+        (!clone.log().contains("this directory is a copy")).then(|| clone.log())
+    });
 }

@@ -2,11 +2,11 @@
 //! of its own. `cargo test -p holdfast-tests --test own_clusters cluster_recover::` runs one of them.
 
 mod bus_garbage;
+mod data_directories;
 mod cluster_addresses;
 mod cluster_options;
 mod cluster_rebalance;
 mod cluster_recover;
-mod data_directories;
 mod half_dead_machines;
 mod locks;
 mod pairs_of_failures;

@@ -157,3 +157,56 @@ fn with_unclean_failover_a_stale_replica_takes_over_and_logs_a_warning() {
     cluster.assert_equal_digests();
     assert_eq!(cluster.ask(replica, &["GET", &key]).text(), "newer");
 }
+
+/// With this node timeout no election begins while a node stands still.
+const PATIENT: [&str; 2] = ["--cluster-node-timeout", "60000"];
+
+#[test]
+fn a_stale_replica_keeps_its_data_while_its_master_hangs_and_status_names_it_when_the_master_is_back_empty() {
+    let mut cluster = ClusterUnderTest::formed(SUITE, "last_stale_copy", &PATIENT);
+    let (replica, key) = (cluster.replica_of(0, 0), cluster.key_served_by(0, "stale"));
+    cluster.wait_replicas_caught_up();
+    cluster.kill9(replica);
+    assert!(cluster.ask(0, &["SET", &key, "new"]).is_ok());
+    cluster.pause(0);
+    cluster.restart(replica);
+    cluster.wait_until("the replica to know that it is out of sync", LONG, || {
+        Some(info(&cluster, replica, "in_sync")).filter(|in_sync| in_sync != "0")
+    });
+    let refused = cluster.ask(replica, &["CLUSTER", "REPLICATE", &cluster.id(1)]).to_string();
+    assert!(refused.contains("may be the last copy"), "{refused}");
+    cluster.kill9(0);
+    std::fs::remove_dir_all(cluster.directory_of(0)).unwrap();
+    std::fs::create_dir(cluster.directory_of(0)).unwrap();
+    cluster.restart(0);
+    let (port, way_out) =
+        (cluster.nodes[1].port.to_string(), format!("accept-loss {}", cluster.addresses()[replica]));
+    cluster.wait_until("status to name the way out", LONG, || {
+        let shown = text_of(&Command::new(SUITE.binary).args(["status", "--port", &port]).output().unwrap());
+        (!shown.starts_with("DOWN") || !shown.contains(&way_out)).then_some(shown)
+    });
+}
+
+#[test]
+fn a_master_whose_lease_is_back_only_for_a_moment_keeps_its_replica_in_sync() {
+    let mut cluster = ClusterUnderTest::formed(SUITE, "flapping", &PATIENT);
+    let (replica, key) = (cluster.replica_of(0, 0), cluster.key_served_by(0, "flapping"));
+    let other_key = cluster.key_served_by(0, "another slot");
+    cluster.wait_replicas_caught_up();
+    cluster.pause(replica);
+    let mut writer = cluster.client(0);
+    writer.send(&["SET", &key, "waits"]).unwrap();
+    std::thread::sleep(Duration::from_millis(200));
+    cluster.pause(0);
+    // Longer than a lease, and than `replica-lag-max`.
+    std::thread::sleep(Duration::from_millis(2500));
+    cluster.resume(0);
+    cluster.wait_until("the lease to be back", LONG, || {
+        let reply = cluster.ask(0, &["EXISTS", &other_key]);
+        reply.is_error_code("CLUSTERDOWN").then(|| reply.to_string())
+    });
+    std::thread::sleep(Duration::from_millis(300));
+    cluster.kill9(0);
+    cluster.resume(replica);
+    cluster.wait_until_promoted(replica);
+}

@@ -63,7 +63,8 @@ impl ClusterState {
     pub fn ask(host: &str, port: u16, password: Option<&str>) -> Result<Self> {
         let mut entry = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, password)?;
         let info = entry.fields(&["CLUSTER", "INFO"])?;
-        let is_copy = info.get("cluster_down_reason").is_some_and(|reason| reason == Cause::Copy.name());
+        let is_copy =
+            info.get("cluster_down_reason").is_some_and(|reason| reason == Cause::CopyOfNode.name());
         ensure!(
             !is_copy,
             "{host}:{port} runs on a copy of a node's directory, and takes part in nothing: ask another node"
