@@ -1,5 +1,6 @@
 //! How holdfast's nodes copy data and agree on cluster metadata: the bus between nodes, the metadata group,
-//! the log stream. This crate knows no Redis command. Modules in layer order, lowest first.
+//! the log stream. This crate parses no Redis command; its refusals are worded as replies to them. Modules in
+//! layer order, lowest first.
 
 /// Sockets, timers and clocks, of the operating system or of a simulation.
 pub mod platform;

@@ -1,6 +1,8 @@
-//! Applies mutations to a keyspace. This is the only place where data change: for commands, on replay and on
-//! a replica. Applying is deterministic: the same mutation on the same contents gives the same contents,
-//! whatever their encoding in memory. A mutation that contradicts the state is an error and changes nothing.
+//! Applies mutations to a keyspace. Commands, replay and replicas all change data here. There are three
+//! exceptions, which save time: `Keyspace::detach` empties a database, `SwapDatabases` exchanges two, and a
+//! value that is renamed into another slot moves by reference. Applying is deterministic: the same mutation
+//! on the same contents gives the same contents, whatever their encoding in memory. A mutation that
+//! contradicts the state is an error and changes nothing.
 
 /// What applying a mutation results in.
 mod outcome;

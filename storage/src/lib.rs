@@ -18,7 +18,7 @@ pub mod types;
 pub mod mutation;
 /// The keys of one slot in one database.
 pub mod keyspace;
-/// Applies mutations to a keyspace: the only place where data change.
+/// Applies mutations to a keyspace.
 pub mod apply;
 /// Divides a mutation that is too long for one record.
 mod split_mutation;

@@ -301,9 +301,12 @@ impl Scenario {
         let journals: Vec<String> =
             (0..3).map(|machine| self.testbed.journal(machine).expect("there is a journal")).collect();
         for journal in &journals {
-            for line in
-                ["Started holdfast@7000", "the node serves", "I am the master of shard", "data loaded"]
-            {
+            for line in [
+                "Started holdfast@7000",
+                "the node serves",
+                "This node is the master of shard",
+                "data loaded",
+            ] {
                 assert!(journal.contains(line), "no {line:?} in {journal}");
             }
         }

@@ -8,6 +8,11 @@ pub fn print_line(line: impl std::fmt::Display) {
     writeln!(std::io::stdout(), "{line}").ok();
 }
 
+/// `1 segment`, `2 segments`.
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// Colours of text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Colour {

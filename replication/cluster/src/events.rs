@@ -194,10 +194,10 @@ impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Role { shard, epoch, role: Role::Master } => {
-                write!(f, "I am the master of shard {shard} at epoch {epoch}")
+                write!(f, "This node is the master of shard {shard} at epoch {epoch}")
             }
             Self::Role { shard, epoch, role: Role::Replica { master } } => {
-                write!(f, "I am a replica of {master} in shard {shard} at epoch {epoch}")
+                write!(f, "This node is a replica of {master} in shard {shard} at epoch {epoch}")
             }
             Self::Fence { shard, epoch } => write!(f, "Shard {shard} is choosing a master for epoch {epoch}"),
             Self::PauseWrites { shard, epoch, to } => {

@@ -15,7 +15,7 @@
 //!
 //! # The driver's duties
 //!
-//! The driver (the bus thread) owns the sockets and the clock and decides nothing. Around one [`Cluster`] it
+//! The driver (the bus thread) owns the sockets and the clock. Around one [`Cluster`] it
 //! does this:
 //! 1. Start: call `Cluster::new(me, myself, settings, registry, seed)` with the registry from the metadata
 //!    log, then feed a `Tick`. On a fresh data directory, first let the node's own single-voter metadata

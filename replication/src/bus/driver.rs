@@ -1,5 +1,7 @@
 //! Feeds the cluster core with events and carries out what it decides. The driver owns the sockets and the
-//! clock and decides nothing itself. Its duties are listed in the documentation of [`holdfast_cluster`].
+//! clock. It still judges three things itself: whether a log that is not trusted may lead, when the in-sync
+//! set changes, and when a node may leave. Its duties are listed in the documentation of
+//! [`holdfast_cluster`].
 
 use std::collections::BTreeSet;
 use std::io;

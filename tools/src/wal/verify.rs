@@ -10,6 +10,7 @@ use holdfast_storage::log::{RecordKind, RecordView, RecordVisitor, VisitError};
 use holdfast_storage::mutation::decode_body;
 
 use super::explain::explain;
+use crate::print::counted;
 use crate::progress::WalkProgress;
 
 pub(super) fn verify(directory: &Path, out: &mut dyn Write) -> Result<()> {
@@ -30,9 +31,11 @@ pub(super) fn verify(directory: &Path, out: &mut dyn Write) -> Result<()> {
     drop(progress);
     writeln!(
         out,
-        "{} segments, {records} records, {mutations} mutations in {} slots: every CRC, LSN and slot sequence is right up to LSN {}",
-        found.segments.len(),
-        sequences.newest().len(),
+        "{}, {}, {} in {}: every CRC, LSN and slot sequence is right up to LSN {}",
+        counted(found.segments.len() as u64, "segment"),
+        counted(records, "record"),
+        counted(mutations, "mutation"),
+        counted(sequences.newest().len() as u64, "slot"),
         found.end_lsn,
     )?;
     if let Some(torn) = &found.torn {
