@@ -155,7 +155,9 @@ impl IncomingSlots {
             let begun = store.slots().begin_arrival(slot, |held| match held.move_state() {
                 MoveState::None if !is_theirs(slot) => Err(TransferError::NotTheirs(slot)),
                 MoveState::None
-                    if held.holds_keys() && MoveNote::of(held.keyspace(DatabaseId::SYSTEM)).is_none() =>
+                    if held.holds_keys()
+                        && MoveNote::of(held.keyspace(DatabaseId::SYSTEM)).is_none()
+                        && !sabotage::is_on(Switch::LeftoversKept) =>
                 {
                     Err(TransferError::HasKeys(slot))
                 }

@@ -114,6 +114,9 @@ fn a_moved_slot_has_the_writes_made_meanwhile_and_its_old_shard_deletes_it() {
     let (from, to) = (open(one.path()), open(two.path()));
     (0..300).for_each(|number: u32| push(&from, KEY, &number.to_le_bytes()));
     push(&to, b"{slot}left", b"of an earlier stay");
+    // The move that took the slot away has left its note.
+    OutgoingSlots::begin(&to, FROM, vec![slot()]).unwrap();
+    to.slots().set_move_state(slot(), MoveState::None);
     let departure = OutgoingSlots::begin(&from, TO, vec![slot()]).unwrap().0;
     let mut arrival = begin_arrival(&to).unwrap();
     assert!(matches!(begin_arrival(&to), Err(TransferError::Busy(_))));

@@ -38,6 +38,8 @@ pub struct Node {
     remembered: BTreeMap<NodeId, SyncedLog>,
     pub positions: LogReport,
     pub log: LogPoint,
+    /// So many bytes at the end of its log are not on its disk.
+    pub unsynced_bytes: u64,
     role: Option<(ShardId, Epoch, Role)>,
     fence: Epoch,
     paused_writes: bool,
@@ -169,6 +171,7 @@ impl World {
             remembered: BTreeMap::new(),
             positions: LogReport::default(),
             log: LogPoint::default(),
+            unsynced_bytes: 0,
             role: None,
             fence: Epoch::ZERO,
             paused_writes: false,

@@ -1,6 +1,6 @@
 //! Writes docs/configuration.md from the table of directives, so that the document always agrees with the
 //! code. After a change write it again with
-//! `HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast server --lib config::reference`.
+//! `HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast-server --lib config::reference`.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -298,7 +298,7 @@ fn the_document_says_what_the_table_says() {
     assert!(
         found == wanted,
         "docs/configuration.md is not what the table says; first difference: {different:?}. Write it anew: \
-         HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast server --lib config::reference"
+         HOLDFAST_WRITE_DOCS=1 cargo test -p holdfast-server --lib config::reference"
     );
 }
 

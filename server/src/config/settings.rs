@@ -394,7 +394,8 @@ settings! {
     lfu_decay_time: i64 = "lfu-decay-time",
     /// Without a cluster: host and port of the master to follow.
     replicaof: Vec<String> = "replicaof",
-    /// The secret of nodes without `cluster-secret`; empty for `requirepass`.
+    /// The secret of nodes without `cluster-secret`; empty for `requirepass`. In a cluster `requirepass`
+    /// comes first.
     masterauth: String = "masterauth",
     /// Without a cluster: seconds of silence after which master and replica close their connection.
     repl_timeout: u64 = "repl-timeout",

@@ -253,6 +253,7 @@ fn a_killed_master_comes_back_as_a_replica() {
 #[test]
 fn a_master_that_starts_again_in_time_stays_master_at_a_new_epoch() {
     let mut w = three_and_three(12);
+    w.nodes.get_mut(&node_id(1)).unwrap().unsynced_bytes = 300;
     for _ in 0..5 {
         assert!(w.write(1));
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::vec::Vec;
 
-use holdfast_ids::{ClusterId, NodeId, ShardId};
+use holdfast_ids::{ClusterId, Lsn, NodeId, ShardId};
 
 use super::{Delivery, Group, LEADERLESS_MS, Node, STREAM_MS, World};
 use crate::*;
@@ -173,7 +173,7 @@ impl World {
             shard,
             fence: node.fence,
             written: node.log,
-            durable_lsn: node.log.lsn,
+            durable_lsn: Lsn(node.log.lsn.0.saturating_sub(node.unsynced_bytes)),
             applied_lsn: node.log.lsn,
             whole: node.positions.whole,
             outdated: false,

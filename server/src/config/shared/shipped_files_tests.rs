@@ -87,7 +87,7 @@ fn the_unit_starts_a_node_on_the_port_that_is_its_name() {
     let unit = std::fs::read_to_string(configs().join("systemd/holdfast@.service")).unwrap();
     let command = unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).expect("ExecStart=");
     let words = command.replace("%i", "7001").replace("$HOLDFAST_OPTIONS", "");
-    let words = words.split_whitespace().skip(1).map(OsString::from);
+    let words = words.split_whitespace().skip(2).map(OsString::from);
     let Ok(Invocation::Run { source: Some(source), options }) = Invocation::parse(words) else {
         panic!("{command}")
     };
