@@ -469,6 +469,13 @@ fn the_documented_commands_solve_a_series_of_incidents() {
     let (is_done, output) = run("holdfast salvage /var/lib/holdfast/7000 --accept-loss", &dir);
     assert!(is_done && output.contains("CLUSTER FORGET") && output.contains(&lost_id), "{output}");
     cluster.restart(master);
+    let refused = cluster.ask(other, &["CLUSTER", "FORGET", &lost_id]).to_string();
+    assert!(refused.contains("holdfast cluster accept-loss"), "{refused}");
+    let accepted = format!("{} --yes", addresses[master]);
+    cluster.wait_until("the loss to be accepted", PATIENCE, || {
+        let (is_done, output) = run("holdfast cluster accept-loss", &[("10.0.0.3:7002", &accepted)]);
+        (!is_done).then_some(output)
+    });
     cluster.wait_until("the dead member to be forgotten", PATIENCE, || {
         let reply = cluster.ask(other, &["CLUSTER", "FORGET", &lost_id]);
         (!reply.is_ok()).then(|| reply.to_string())

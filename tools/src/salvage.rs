@@ -141,7 +141,7 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
         writeln!(
             out,
             "{name} was in sync, so it has everything: this node waits for it, and then follows it. If that member is lost for good, \
-             remove it: run CLUSTER FORGET with its id on any node of the cluster."
+             start this node and let it lead: `holdfast cluster accept-loss` with its address. Then remove the member: CLUSTER FORGET with its id."
         )?;
     }
     Ok(())

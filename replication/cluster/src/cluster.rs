@@ -495,6 +495,10 @@ impl Cluster {
         let down = {
             let down = self.lease.down_reason(&detector, &self.table, self.settings.require_full_coverage);
             let is_behind = !self.start_is_recorded();
+            if is_behind {
+                // After a start of all nodes the voters grant nothing before their own starts are recorded.
+                self.lease.wait_anew();
+            }
             if self.is_copy {
                 Some(DownReason::Copy)
             } else if is_behind

@@ -184,6 +184,11 @@ impl Lease {
         self.carried_until_ms = self.until_ms(detector, table);
     }
 
+    /// The time without a lease counts from now: this node could not have had one so far.
+    pub fn wait_anew(&mut self) {
+        self.needed_since_ms = None;
+    }
+
     /// Why this node may serve nothing now; `None` when it may serve.
     pub fn down_reason(
         &mut self,

@@ -11,6 +11,7 @@ use super::connect::connect;
 use super::interrupt::check_interrupted;
 use super::processes::{LocalCluster, TIMEOUT};
 use super::terminal::Progress;
+use crate::nodes::NodeLine;
 
 /// How long the cluster may take to serve when some nodes do not answer: without them it may never serve.
 const TIMEOUT_WITHOUT_ALL: Duration = Duration::from_secs(20);
@@ -133,7 +134,11 @@ pub(super) fn wait_until_serves(
             let (state, assigned) = (get("cluster_state"), get("cluster_slots_assigned"));
             progress.show(&format!("port {port}: cluster_state:{state}, {assigned} of 16384 slots assigned"));
             let replication = node.fields(&["INFO", "replication"])?;
-            Ok(state == "ok" && replication.get("master_link_status").is_none_or(|link| link == "up"))
+            // For up to a second after its start, others still take a node for failed.
+            let has_failed = |line: &NodeLine| ports.contains(&line.port) && line.has("fail");
+            Ok(state == "ok"
+                && !node.cluster_nodes()?.iter().any(has_failed)
+                && replication.get("master_link_status").is_none_or(|link| link == "up"))
         })?;
     }
     // Before its replicas are in sync, no node could take over from a master that is killed.

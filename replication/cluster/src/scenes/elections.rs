@@ -416,3 +416,21 @@ fn a_shard_without_replicas_waits_for_its_master() {
     assert!(w.run_until(1500, World::all_ok).is_some(), "no other node can take over");
     assert_eq!(w.master_of(1, 2), 1);
 }
+
+#[test]
+fn after_a_start_of_all_nodes_a_master_that_has_said_ok_does_not_take_it_back() {
+    let mut w = three_and_three(1);
+    (1..=6).for_each(|n| w.kill_process(n));
+    // The metadata group takes long to record the starts, and the voters hear of it one after the other.
+    w.without_registries.extend((1..=6).map(node_id));
+    (1..=6).for_each(|n| w.start(n));
+    w.run(800);
+    w.events.clear();
+    w.without_registries.remove(&node_id(1));
+    w.run(400);
+    w.without_registries.clear();
+    w.run(TIMEOUT_MS);
+    assert!(w.all_ok());
+    let is_down = |event: &Event| matches!(event, Event::Serving(Some(DownReason::NoLease)));
+    assert_eq!(w.first(is_down), None, "{:?}", w.events);
+}

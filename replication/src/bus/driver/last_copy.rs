@@ -71,7 +71,8 @@ impl LeavingCopy {
         }
         Err(RequestFailure::Refused(format!(
             "ERR Node {} is the last living member in sync of a shard with slots: their keys would be lost with it. Try again when its master \
-             answers, or when the node leads the shard and its slots have moved",
+             answers, or when the node leads the shard and its slots have moved. If its data are lost for good, run `holdfast cluster \
+             accept-loss` for the member that is left first",
             self.of
         )))
     }
