@@ -327,12 +327,18 @@ impl ClusterUnderTest {
         self.index_of(master.expect("every slot is served").port)
     }
 
-    /// The index of a master's replica, according to the node `witness`.
+    /// The index of a master's replica, according to the node `witness`. Waits for one that has not failed:
+    /// the news that a node is back may be overtaken by the news that it had failed.
     pub fn replica_of(&self, witness: usize, master: usize) -> usize {
-        let nodes = cluster_view::nodes(self.nodes[witness].address()).expect("the witness answers");
-        let id = &nodes.iter().find(|node| node.port == self.nodes[master].port).expect("it is known").id;
-        let replica = nodes.iter().find(|node| node.master.as_ref() == Some(id) && !node.has("fail"));
-        self.index_of(replica.expect("every master has a replica").port)
+        let mut port = None;
+        self.wait_until("a replica that has not failed", PATIENCE, || {
+            let nodes = cluster_view::nodes(self.nodes[witness].address()).expect("the witness answers");
+            let id = &nodes.iter().find(|node| node.port == self.nodes[master].port).expect("it is known").id;
+            let replica = nodes.iter().find(|node| node.master.as_ref() == Some(id) && !node.has("fail"));
+            port = replica.map(|replica| replica.port);
+            port.is_none().then(|| format!("master {master} has none"))
+        });
+        self.index_of(port.expect("it was waited for"))
     }
 
     /// `(master, replica)` of every shard, according to the node `witness`.
