@@ -41,7 +41,8 @@ impl Scenario {
             assert!(refused.is_err(), "the last living copy was forgotten");
             testbed.on(A, "systemctl kill --signal=CONT %").expect("it goes on");
             testbed.spread_masters().expect("all are well again");
-            Testbed::ask(B, &["CLUSTER", "FORGET", &id]).expect("a replica of a living master can be forgotten");
+            // After a handover B has to hear from the new master first.
+            wait_until("a replica of a living master is forgotten", || Testbed::ask(B, &["CLUSTER", "FORGET", &id]).is_ok());
             wait_until("it is a cluster of its own", || {
                 Testbed::ask(replica, &["CLUSTER", "INFO"])
                     .is_ok_and(|info| info.contains("cluster_known_nodes:1"))
