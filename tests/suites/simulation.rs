@@ -183,7 +183,7 @@ fn every_sabotage_is_detected() {
         let scenario = format!("{:?}-{:?}", broken.scene, broken.switch);
         let mut others = Vec::new();
         let noticed = (0..broken.seeds).find_map(|tried| {
-            let failure = run(&directory(), &scenario, first + broken.skipped + tried).failure?;
+            let failure = run(&directory(), &scenario, first + tried).failure?;
             if broken.finding.is_in(&failure) {
                 return Some(tried + 1);
             }

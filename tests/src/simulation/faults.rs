@@ -450,7 +450,16 @@ impl Simulation {
             Fault::MoveSlots if is_on => self.move_slots(),
             Fault::Copy(of, original) if is_on => self.begin_copy(*of, *original),
             Fault::Copy(of, original) => self.end_absence(*of, *original),
-            Fault::OlderDirectory(_, stopped) if is_on => stopped.iter().for_each(|node| self.kill(*node)),
+            Fault::OlderDirectory(node, stopped) if is_on => {
+                // Without this, nearly every copy would be of the node's last start, and only its log would
+                // be older.
+                if self.rng.bool() {
+                    self.kill(*node);
+                    self.restart(*node);
+                    self.run_for(Duration::from_secs(2));
+                }
+                stopped.iter().for_each(|node| self.kill(*node));
+            }
             Fault::OlderDirectory(node, stopped) => {
                 self.put_back(*node);
                 stopped.iter().for_each(|node| self.restart(*node));

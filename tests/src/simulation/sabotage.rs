@@ -13,9 +13,7 @@ pub struct Sabotage {
     pub switch: Switch,
     /// What happens to the cluster meanwhile.
     pub scene: Scene,
-    /// Number of seeds that are skipped, because they are known to show nothing.
-    pub skipped: u64,
-    /// Number of seeds after them that are tried. One of them must show the broken rule.
+    /// Number of seeds that are tried. One of them must show the broken rule.
     pub seeds: u64,
     /// The finding that shows it. A run that fails in another way, or never ends, proves nothing about the
     /// rule.
@@ -23,14 +21,7 @@ pub struct Sabotage {
 }
 
 const fn broken(switch: Switch, scene: Scene, seeds: u64, finding: Finding) -> Sabotage {
-    Sabotage { switch, scene, skipped: 0, seeds, finding }
-}
-
-impl Sabotage {
-    const fn after(mut self, seeds: u64) -> Self {
-        self.skipped = seeds;
-        self
-    }
+    Sabotage { switch, scene, seeds, finding }
 }
 
 /// All rules whose breaking shows in runs of whole nodes. [`Switch::SequenceCheckSkipped`] shows only in the
@@ -52,7 +43,7 @@ pub const ALL: [Sabotage; 41] = [
     broken(Switch::TruncatedBelowImages, Scene::TruncationInCheckpoint, 12, Finding::EqualPositions),
     broken(Switch::EarlierEpochsForgotten, Scene::Laggard, 6, Finding::Acknowledged),
     broken(Switch::IncompleteCopyTrusted, Scene::LeftAloneWithoutData, 12, Finding::Acknowledged),
-    broken(Switch::IncarnationIgnored, Scene::LoneMasterIsBack, 60, Finding::History).after(46),
+    broken(Switch::IncarnationIgnored, Scene::CopyBesideMaster, 3, Finding::CopyTakesPart),
     broken(Switch::BlockedClientsNotGated, Scene::IsolatedApplications, 24, Finding::Jobs),
     broken(Switch::BlockedClientsNotGated, Scene::IsolatedApplications, 24, Finding::Events),
     broken(Switch::TokensUnsafe, Scene::IsolatedApplications, 12, Finding::Tokens),
