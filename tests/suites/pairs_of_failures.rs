@@ -178,7 +178,7 @@ fn settled_voters(cluster: &ClusterUnderTest) -> Vec<usize> {
 }
 
 #[test]
-#[ignore = "takes a quarter of an hour: docs/safety.md has the command"]
+#[ignore = "takes ten minutes: docs/safety.md has the command"]
 fn whichever_two_things_fail_at_once_shards_go_on_as_the_table_says_and_no_write_is_lost() {
     let network = match Network::create() {
         Ok(network) => network,
