@@ -473,7 +473,7 @@ fn the_documented_commands_solve_a_series_of_incidents() {
     assert!(refused.contains("holdfast cluster accept-loss"), "{refused}");
     let accepted = format!("{} --yes", addresses[master]);
     cluster.wait_until("the loss to be accepted", PATIENCE, || {
-        let (is_done, output) = run("holdfast cluster accept-loss", &[("10.0.0.3:7002", &accepted)]);
+        let (is_done, output) = run("holdfast cluster accept-loss 10", &[("10.0.0.3:7002", &accepted)]);
         (!is_done).then_some(output)
     });
     cluster.wait_until("the dead member to be forgotten", PATIENCE, || {
