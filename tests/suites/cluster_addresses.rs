@@ -33,6 +33,14 @@ fn wait_until_it_serves(cluster: &ClusterUnderTest, what: &str) {
     cluster.wait_until_whole();
 }
 
+/// The harness knows nodes by their ports, and here all have the same one.
+fn wait_until_in_sync(cluster: &ClusterUnderTest) {
+    cluster.wait_until("three replicas in sync", PATIENCE, || {
+        let mut views = (0..cluster.nodes.len()).map(|node| cluster.ask(node, &["CLUSTER", "NODES"]).text());
+        views.find(|nodes| nodes.matches("insync").count() < 3)
+    });
+}
+
 #[test]
 fn a_cluster_serves_again_after_all_its_nodes_have_come_back_with_other_addresses() {
     let secret = ["--cluster-secret", "a secret"];
@@ -45,13 +53,13 @@ fn a_cluster_serves_again_after_all_its_nodes_have_come_back_with_other_addresse
     copy(&seed, &older);
     start_at(&mut cluster, 1, 1, &[]);
     wait_until_it_serves(&cluster, "nodes that have each other's addresses");
-    cluster.wait_replicas_caught_up();
+    wait_until_in_sync(&cluster);
     cluster.kill9_all();
     std::fs::remove_dir_all(&seed).unwrap();
     std::fs::rename(&older, &seed).unwrap();
     start_at(&mut cluster, 2, 0, &["--cluster-seeds", "127.0.2.3"]);
     wait_until_it_serves(&cluster, "nodes that know where one of them is, which has an older directory");
-    cluster.wait_replicas_caught_up();
+    wait_until_in_sync(&cluster);
     start_at(&mut cluster, 3, 0, &["--cluster-seeds", ""]);
     let port = cluster.nodes[0].port.to_string();
     for other in 2..=6 {

@@ -359,6 +359,8 @@ impl World {
         if self.group.is_some() {
             let positions = &mut self.nodes[node].positions;
             positions.fence = positions.fence.max(*epoch);
+            // A node that is fenced syncs its log. A winner without a second member in sync has to.
+            positions.durable_lsn = positions.written.lsn;
             self.report_positions(node);
         }
     }
