@@ -85,6 +85,12 @@ pub fn serving_registry(records: &[NodeRecord], node_timeout_ms: u64) -> Registr
         let slots = SlotRange::fold(slots[first..end].iter().copied());
         done(Change::AssignSlots { node: master.id, slots });
     }
+    // Only a replica in sync may take over.
+    for (shard, register) in registry.shards.clone() {
+        let (expected, from, to) =
+            (register.expected(), register.in_sync.clone(), register.members().collect());
+        registry.apply(&Change::SetInSync { shard, expected, from, to });
+    }
     while !registry.former_voters.is_empty() {
         registry.apply(&Change::RetireFormerVoters { voters_version: registry.voters_version });
     }

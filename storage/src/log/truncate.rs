@@ -94,6 +94,11 @@ impl Log {
             file.sync_data()?;
         }
         writer.active.file.sync_data()?;
+        // A prepared segment has the mark of the time when it was made. If the log went on there, a start
+        // would miss records up to that mark, and take that for damage.
+        if writer.prepared.as_ref().is_some_and(|prepared| prepared.mark.durable_lsn > at) {
+            Self::drop_prepared(writer)?;
+        }
         writer.history.retain(|&(_, start)| start < at);
         let size = self.segment_size.load(Ordering::Relaxed);
         // The newest segments go first, so that a crash in between leaves no gap in the log.
