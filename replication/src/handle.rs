@@ -2,12 +2,14 @@
 //! messages, and the repair of the log. Nothing here decides anything.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Cache};
+use holdfast_cluster::asks::{Ask, Failover};
 use holdfast_cluster::change::{Change, Outcome};
 use holdfast_cluster::interface::Settings;
+use holdfast_cluster::join::Target;
 use holdfast_cluster::shard_register::Pending;
 use holdfast_cluster::view::{Routes, View};
 use holdfast_ids::{NodeId, SlotRange};
@@ -22,9 +24,9 @@ use crate::links::{SharedIdentity, dial_server};
 use crate::platform;
 use crate::pubsub::PubSub;
 use crate::repair::source::LogByteSource;
-use crate::requests::{Announced, FailoverMode, Request, Requests};
+use crate::requests::{Announced, Request, Requests};
 use crate::status::Status;
-use crate::status::moves::{MoveName, SlotMove};
+use crate::status::moves::{MoveName, MoveRequest, SlotMove};
 use crate::status::replication::{CatchUps, MasterLink, ReplicaInfo, SyncState};
 use crate::stream::replicas::Replicas;
 use crate::wire::published::Published;
@@ -252,12 +254,16 @@ impl Handle {
         self.requests.send(request).await.map_err(|failure| failure.to_string())
     }
 
+    async fn ask(&self, ask: Ask) -> Result<(), String> {
+        self.send_request(Request::Core(ask)).await.map(drop)
+    }
+
     /// Proposes a change of the registry. Returns when it is committed.
     ///
     /// # Errors
     /// The text of the error reply. The functions below return the same.
     pub async fn propose(&self, change: Change) -> Result<Outcome, String> {
-        self.send_request(Request::Propose(change)).await
+        self.send_request(Request::Core(Ask::Change(change))).await
     }
 
     /// Moves slots of one shard to another master; they are served all the while. Returns when they have
@@ -269,7 +275,9 @@ impl Handle {
         to: NodeId,
         is_waited_for: bool,
     ) -> Result<(), String> {
-        self.send_request(Request::MoveSlots { name, slots, to, is_waited_for }).await.map(|_| ())
+        self.send_request(Request::MoveSlots { request: MoveRequest { name, slots, to }, is_waited_for })
+            .await
+            .map(|_| ())
     }
 
     /// Gives up all moves of slots from and to this node, except one whose change of owner is being decided.
@@ -297,12 +305,12 @@ impl Handle {
 
     /// CLUSTER MEET with the node whose bus has this address.
     pub async fn meet(&self, ip: IpAddr, bus_port: u16) -> Result<(), String> {
-        self.send_request(Request::Meet { bus: SocketAddr::new(ip, bus_port) }).await.map(|_| ())
+        self.ask(Ask::Meet(Target { ip: ip.to_string(), bus_port })).await
     }
 
     /// CLUSTER RESET. With `hard` the node takes a new id.
     pub async fn reset(&self, hard: bool) -> Result<(), String> {
-        self.send_request(Request::Reset { hard }).await.map(|_| ())
+        self.ask(Ask::Reset { hard }).await
     }
 
     /// Stops the bus. After this returns nothing is sent or received any more.
@@ -317,7 +325,7 @@ impl Handle {
     /// # Errors
     /// When the bus has stopped.
     pub async fn pass_vote_on(&self) -> Result<(), String> {
-        self.send_request(Request::PassVoteOn).await.map(|_| ())
+        self.ask(Ask::PassVoteOn).await
     }
 
     /// Has this replica, which is about to stop, dropped from the in-sync set, so that no write waits for it.
@@ -326,7 +334,7 @@ impl Handle {
     /// When the metadata group did not decide it. The master then notices the replica's absence by itself, a
     /// little later.
     pub async fn leave_in_sync_set(&self) -> Result<(), String> {
-        self.send_request(Request::LeaveInSyncSet).await.map(|_| ())
+        self.ask(Ask::LeaveInSyncSet).await
     }
 
     /// Says whether a thread that serves clients hangs. Then this node leads no shard if another member can.
@@ -341,13 +349,12 @@ impl Handle {
     }
 
     /// CLUSTER FAILOVER. Returns when this node leads its shard, or after [`FAILOVER_PATIENCE_MS`] with the
-    /// reason why it does not yet. With [`FailoverMode::MasterStops`], and when it only asks, it returns at
+    /// reason why it does not yet. With [`Failover::MasterStops`], and when it only asks, it returns at
     /// once.
-    pub async fn failover(&self, mode: FailoverMode) -> Result<(), String> {
-        self.send_request(Request::Failover(mode)).await?;
+    pub async fn failover(&self, mode: Failover) -> Result<(), String> {
+        self.ask(Ask::Failover(mode)).await?;
         let asked_ms = platform::now_ms();
-        let is_done =
-            matches!(mode, FailoverMode::MasterStops | FailoverMode::AcceptLoss { only_asks: true });
+        let is_done = matches!(mode, Failover::MasterStops | Failover::AcceptLoss { only_asks: true });
         while !is_done && !self.leads() {
             if platform::now_ms().saturating_sub(asked_ms) >= FAILOVER_PATIENCE_MS {
                 let why = match self.view().routes.down {

@@ -38,7 +38,7 @@ mod samples;
 
 pub use bus::{BusConfig, ServerCallbacks, StartError, start};
 pub use handle::Handle;
-pub use requests::{Announced, FailoverMode};
+pub use requests::Announced;
 pub use standalone::{Standalone, StandaloneConfig, start_standalone};
 pub use status::moves::{MoveName, MoveStage, SlotMove, new_move_name};
 pub use status::replication::{LinkState, MasterLink, OwnPart, ReplicaInfo, ReplicaSync, SyncState};

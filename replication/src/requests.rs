@@ -1,33 +1,11 @@
 //! What the server, and nodes that move slots, ask of the driver.
 
-use std::net::SocketAddr;
-
-use holdfast_cluster::change::{Change, NodeAddress, Outcome};
+use holdfast_cluster::asks::{Ask, AskError, ProposalError};
+use holdfast_cluster::change::{NodeAddress, Outcome};
 use holdfast_cluster::interface::Settings;
-use holdfast_ids::{NodeId, SlotRange};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::metadata_group::ProposalError;
-use crate::status::moves::MoveName;
-
-/// CLUSTER FAILOVER's modes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FailoverMode {
-    /// A planned handover: no write is lost, and writes are held for a moment.
-    Handover,
-    /// An election in which this node is the only candidate.
-    Force,
-    /// As `Force`; it needs a majority of voters too.
-    Takeover,
-    /// This node leads although it lacks acknowledged writes, because no member of its shard that may have
-    /// them can be reached.
-    AcceptLoss {
-        /// Nothing happens. The answer says whether it would.
-        only_asks: bool,
-    },
-    /// Not a command: this node is a master, is about to stop, and wants its freshest replica to take over.
-    MasterStops,
-}
+use crate::status::moves::MoveRequest;
 
 /// What a node tells others about itself, and where it asks for them. CONFIG SET can change all of it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -45,34 +23,14 @@ pub struct Announced {
 /// What is asked of the driver. The answer comes when the request is done, or has failed.
 #[derive(Debug)]
 pub enum Request {
-    /// Propose a change of the registry.
-    Propose(Change),
-    /// CLUSTER MEET.
-    Meet {
-        /// The address of the other node's bus.
-        bus: SocketAddr,
-    },
-    /// CLUSTER RESET.
-    Reset {
-        /// Whether this node takes a new id.
-        hard: bool,
-    },
-    /// CLUSTER FAILOVER.
-    Failover(FailoverMode),
-    /// This replica is about to stop, and its master should not wait for it: drop it from the in-sync set.
-    LeaveInSyncSet,
-    /// This node is about to stop: another node should vote in its place.
-    PassVoteOn,
+    /// Something that the cluster core judges.
+    Core(Ask),
     /// Answered as soon as the driver runs.
     PingDriver,
     /// Move slots to another master.
     MoveSlots {
-        /// The move's name, by which nodes show it.
-        name: MoveName,
-        /// The slots that are to move.
-        slots: Vec<SlotRange>,
-        /// The target master.
-        to: NodeId,
+        /// Which slots, and where to.
+        request: MoveRequest,
         /// Whether the answer comes when the slots have moved; else it comes at once.
         is_waited_for: bool,
     },
@@ -100,15 +58,14 @@ pub enum RequestFailure {
     OutcomeUnknown(String),
 }
 
-impl From<ProposalError> for RequestFailure {
-    fn from(error: ProposalError) -> Self {
+impl From<AskError> for RequestFailure {
+    fn from(error: AskError) -> Self {
         match error {
-            ProposalError::Refused(why) => Self::Refused(why),
-            // A member of an older version may have the change in its log although it has said that it does
-            // not lead. So the outcome counts as not known without a leader, too.
-            ProposalError::NoLeader | ProposalError::Stopped(_) | ProposalError::OutcomeUnknown(_) => {
-                Self::OutcomeUnknown(error.to_string())
-            }
+            // Also without a leader: to say too little is safe.
+            AskError::NotMade(
+                ProposalError::NoLeader | ProposalError::Stopped(_) | ProposalError::OutcomeUnknown(_),
+            ) => Self::OutcomeUnknown(error.to_string()),
+            _ => Self::Refused(error.to_string()),
         }
     }
 }

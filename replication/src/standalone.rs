@@ -11,7 +11,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use holdfast_cluster::events::Role;
+use holdfast_cluster::orders::Role;
 use holdfast_cluster::registry::Registry;
 use holdfast_cluster::view::View;
 use holdfast_ids::{Epoch, NodeId, ShardId};
@@ -26,7 +26,7 @@ use crate::platform;
 use crate::requests::{Request, RequestFailure, RequestReceiver, Requests};
 use crate::status::Status;
 use crate::status::replication::{LinkState, MasterLink};
-use crate::stream::role::Order;
+use crate::stream::role::RoleOrder;
 use crate::stream::shard_stream::{ShardStream, StreamConfig};
 use crate::wire::frame::FrameKind;
 use crate::wire::hello::Identity;
@@ -251,7 +251,7 @@ impl Driver {
                 request = self.requests.recv() => match request {
                     Some((Request::Stop, answer)) => {
                         let (done, is_done) = oneshot::channel();
-                        if self.stream.orders.send(Order::Stop { done }).is_ok() {
+                        if self.stream.orders.send(RoleOrder::Stop { done }).is_ok() {
                             is_done.await.ok();
                         }
                         answer.send(Ok(holdfast_cluster::Outcome::Done)).ok();
@@ -318,7 +318,10 @@ impl Driver {
         self.stream.byte_source.set_others(Vec::new());
         (self.master, self.following, self.last_logged, self.leads) = (None, None, None, true);
         self.allow_writes();
-        self.stream.orders.send(Order::Role { shard: self.store.shard_id(), epoch, role: Role::Master }).ok();
+        self.stream
+            .orders
+            .send(RoleOrder::Role { shard: self.store.shard_id(), epoch, role: Role::Master })
+            .ok();
     }
 
     fn follow(&mut self, master: SocketAddr) {
@@ -369,7 +372,10 @@ impl Driver {
                 let MasterInfo { master, shard, epoch } = lead;
                 self.stream.byte_source.set_others(vec![master]);
                 tracing::info!(%asked, %master, %shard, %epoch, "following a master");
-                self.stream.orders.send(Order::Role { shard, epoch, role: Role::Replica { master } }).ok();
+                self.stream
+                    .orders
+                    .send(RoleOrder::Role { shard, epoch, role: Role::Replica { master } })
+                    .ok();
             }
             Ok(_) => {}
             Err(error) if self.last_logged.as_ref() != Some(&error) => {
@@ -399,7 +405,7 @@ impl Driver {
         let (done, is_done) = oneshot::channel();
         (self.following, self.resetting) = (None, Some(is_done));
         let node = self.me.identity().node;
-        self.stream.orders.send(Order::Reset { node, shard: ShardId(shard), done }).ok();
+        self.stream.orders.send(RoleOrder::Reset { node, shard: ShardId(shard), done }).ok();
         Ok(())
     }
 }
@@ -490,12 +496,12 @@ mod tests {
         driver.stream.orders = orders;
         let test = async {
             standalone.follow(master);
-            let Some(Order::Reset { done, .. }) = ordered.recv().await else { panic!("no reset") };
+            let Some(RoleOrder::Reset { done, .. }) = ordered.recv().await else { panic!("no reset") };
             let next = platform::within_ms(3 * TICK_MS, ordered.recv()).await;
             assert!(next.is_none(), "the copy would be thrown away: {next:?}");
             // It cannot be done, and is ordered again.
             done.send(Err("the disk is full".to_owned())).unwrap();
-            assert!(matches!(ordered.recv().await, Some(Order::Reset { .. })));
+            assert!(matches!(ordered.recv().await, Some(RoleOrder::Reset { .. })));
         };
         tokio::select! {
             () = driver.run() => panic!("the driver has ended"),

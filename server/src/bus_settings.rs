@@ -75,6 +75,8 @@ pub fn core_settings(config: &Config) -> Settings {
             WriteAck::Local => holdfast_cluster::WriteAck::Local,
             WriteAck::InSync => holdfast_cluster::WriteAck::InSync,
         },
+        replica_lag_max_ms: config.replica_lag_max,
+        keeps_last_copy: !sabotage::is_on(Switch::LastCopyLeaves),
         compares_logs: ![
             Switch::BootIdIgnored,
             Switch::IncarnationIgnored,

@@ -2,8 +2,9 @@
 //! stays until its clients have moved there. A replica leaves the in-sync set, so that its master does not
 //! wait for it.
 
+use holdfast_cluster::Failover;
 use holdfast_cluster::view::{Health, NodeView};
-use holdfast_replication::{FailoverMode, Handle};
+use holdfast_replication::Handle;
 
 use crate::node::Node;
 use crate::platform;
@@ -76,7 +77,7 @@ async fn until_replaced(cluster: &Handle, refusal: &mut Option<String>) -> Resul
             return Err("no replica is connected".into());
         }
         if now_ms() >= ask_ms {
-            *refusal = cluster.failover(FailoverMode::MasterStops).await.err();
+            *refusal = cluster.failover(Failover::MasterStops).await.err();
             let pause_ms = if refusal.is_some() { ASK_AGAIN_AFTER_REFUSAL_MS } else { ASK_AGAIN_MS };
             ask_ms = now_ms() + pause_ms;
         }

@@ -288,7 +288,6 @@ pub(crate) fn bus_config(config: &Config) -> Result<BusConfig, String> {
         zone: Zone(config.cluster_zone.clone()),
         secrets: bus_settings::bus_secrets(config),
         settings: bus_settings::core_settings(config),
-        replica_lag_max_ms: config.replica_lag_max,
     })
 }
 

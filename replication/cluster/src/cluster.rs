@@ -7,9 +7,10 @@ use alloc::vec::Vec;
 
 use holdfast_ids::{Epoch, NodeId, ShardId};
 
-use crate::change::{Change, Refusal};
+use crate::asks::Ticket;
+use crate::change::Change;
 use crate::durations::Durations;
-use crate::events::{Event, Role};
+use crate::events::Event;
 use crate::failure_detector::Detector;
 use crate::gossip::{self, Gossip, ReportScope};
 use crate::handover::{ForcedFailover, MasterSide, ReplicaSide};
@@ -18,6 +19,7 @@ use crate::join::{Joining, Target};
 use crate::lease::{self, Lease, VoterChange, WithheldLeases};
 use crate::message::{Body, Header, LogReport, Message, MessageCounts, NodeReport, SyncedLog, Whereabouts};
 use crate::node_table::NodeTable;
+use crate::orders::{Job, Order, Role};
 use crate::random::Random;
 use crate::rebalance::Rebalance;
 use crate::registry::Registry;
@@ -26,6 +28,11 @@ use crate::slot_balance::SlotBalance;
 use crate::view::{DownReason, Liveness, Routes, View};
 
 mod addresses;
+mod closed_slots;
+mod departures;
+mod in_sync_set;
+mod membership;
+mod on_ask;
 mod leader_duties;
 mod older_directories;
 mod on_registry;
@@ -49,6 +56,8 @@ pub struct Cluster {
     /// The voters of the metadata group's Raft.
     voting: Arc<BTreeSet<NodeId>>,
     can_vote: bool,
+    /// This node is about to stop, and takes no vote any more.
+    is_stopping: bool,
     /// When this core started. It does not know which leases an earlier start of this node granted, so their
     /// time counts from here.
     started_ms: Option<u64>,
@@ -73,6 +82,19 @@ pub struct Cluster {
     replica_side: ReplicaSide,
     master_side: MasterSide,
     forced_failover: ForcedFailover,
+    departures: Vec<departures::Departure>,
+    membership: membership::Membership,
+    closed_slots: closed_slots::ClosedSlots,
+    in_sync_set: in_sync_set::InSyncSet,
+    /// Counts from a random number, so that work for an earlier core of this process matches none of this
+    /// one.
+    last_job: Job,
+    /// Who waits for the outcome of a proposal.
+    proposed_for: BTreeMap<Job, Ticket>,
+    /// Who waits for the outcome of a meeting.
+    meeting_for: Vec<(Target, Ticket)>,
+    /// This node is master at this epoch by the register, and may not begin it.
+    needs_election: Option<(ShardId, Epoch)>,
     positions: Option<LogReport>,
     /// What the previous start of this node knew of the logs of nodes that this start has not heard yet.
     remembered: BTreeMap<NodeId, SyncedLog>,
@@ -94,6 +116,8 @@ pub struct Cluster {
     reported_role: Option<(ShardId, Epoch, Role)>,
     reported_fence: Option<(ShardId, Epoch)>,
     reported_down: Option<Option<DownReason>>,
+    /// Since when this node has been in its cluster without serving; `None` once that is worth a warning.
+    starting_since_ms: Option<u64>,
     /// At the last check this node was the master of slots and had a lease.
     had_lease: bool,
     ticked_ms: Option<u64>,
@@ -125,6 +149,7 @@ impl Cluster {
             leader: None,
             voting: Arc::default(),
             can_vote: true,
+            is_stopping: false,
             started_ms: None,
             token_base: rng.next_u64(),
             withheld: WithheldLeases::default(),
@@ -143,6 +168,14 @@ impl Cluster {
             replica_side: ReplicaSide::default(),
             master_side: MasterSide::default(),
             forced_failover: ForcedFailover::default(),
+            departures: Vec::new(),
+            membership: membership::Membership::default(),
+            closed_slots: closed_slots::ClosedSlots::default(),
+            in_sync_set: in_sync_set::InSyncSet::default(),
+            last_job: Job(seed),
+            proposed_for: BTreeMap::new(),
+            meeting_for: Vec::new(),
+            needs_election: None,
             positions: None,
             remembered: BTreeMap::new(),
             had_synced: None,
@@ -156,6 +189,7 @@ impl Cluster {
             reported_role: None,
             reported_fence: None,
             reported_down: None,
+            starting_since_ms: None,
             had_lease: false,
             ticked_ms: None,
             sent: MessageCounts::default(),
@@ -168,7 +202,9 @@ impl Cluster {
     /// driver has to do about it.
     pub fn step(&mut self, now_ms: u64, input: Input) -> Outputs {
         let mut out = Outputs { wake_at_ms: now_ms + TICK_MS, ..Outputs::default() };
-        self.started_ms.get_or_insert(now_ms);
+        if self.started_ms.is_none() {
+            (self.started_ms, self.starting_since_ms) = (Some(now_ms), Some(now_ms));
+        }
         match input {
             Input::Tick => self.on_tick(now_ms, &mut out),
             Input::Received { message, from_ip } => self.on_message(now_ms, *message, from_ip, &mut out),
@@ -189,7 +225,10 @@ impl Cluster {
                     self.send_meets(now_ms, &mut out);
                 }
             }
-            Input::JoinFailed => self.joining.on_join_failed(now_ms),
+            Input::JoinFailed(why) => self.on_join_failed(now_ms, &why, &mut out),
+            Input::Founded { node, registry } => self.on_founded(now_ms, node, registry, &mut out),
+            Input::NotFounded(why) => self.on_not_founded(why, &mut out),
+            Input::Group(part) => self.membership.group = part,
             Input::IsCopy => {
                 self.is_copy = true;
                 self.refresh_view(now_ms, &mut out);
@@ -203,19 +242,21 @@ impl Cluster {
                 self.leader = leader;
                 self.do_leader_duties(now_ms, &mut out);
             }
-            Input::Voting(voting) => self.voting = voting,
-            Input::CanVote(can_vote) => self.on_can_vote(now_ms, can_vote, &mut out),
-            Input::Log(positions) => self.on_positions(now_ms, positions, &mut out),
+            Input::Voting(voting) => {
+                self.voting = voting;
+                self.step_departures(now_ms, None, &mut out);
+            }
+            Input::CanVote(can_vote) => self.on_can_vote(now_ms, can_vote && !self.is_stopping, &mut out),
+            Input::Log(positions) => {
+                self.on_positions(now_ms, positions, &mut out);
+                self.keep_in_sync_set(now_ms, &mut out);
+            }
+            Input::InSyncPlan(plan) => self.on_in_sync_plan(now_ms, plan, &mut out),
             Input::WritesPaused { epoch, end } => self.master_side.on_paused(epoch, end),
             Input::Remembered(remembered) => self.remembered = remembered,
             Input::HoldsKeys(holds_keys) => self.holds_keys = holds_keys,
-            Input::Meet(_) if self.joining.has_failed() => out.answer = Some(Err(Refusal::Joining)),
-            Input::Meet(target) => {
-                self.joining.meet(target, self.rng.next_u64());
-                out.answer = Some(Ok(()));
-                self.send_meets(now_ms, &mut out);
-            }
-            Input::Failover(kind) => out.answer = Some(self.on_failover(now_ms, kind, &mut out)),
+            Input::Asked(ticket, ask) => self.on_ask(now_ms, ticket, ask, &mut out),
+            Input::Done(job, done) => self.on_done(now_ms, job, done, &mut out),
             Input::OwnRecord(myself) => {
                 if myself.incarnation != self.myself.incarnation {
                     // What another start was told does not hold for this one.
@@ -226,16 +267,19 @@ impl Cluster {
             Input::Settings(settings) => {
                 self.settings = settings;
                 self.update_unclean_failover(now_ms, &mut out);
+                // After a change to `write-ack in-sync` nothing is acknowledged before the register says so.
+                self.keep_in_sync_set(now_ms, &mut out);
             }
         }
         self.step_handovers(now_ms, &mut out);
+        self.answer_meets(&mut out);
+        self.reopen_slots(&mut out);
         out.lease_until_ms = self.lease_until_ms(now_ms);
         out.is_cut_off = self.is_cut_off(now_ms);
         if self.is_copy {
             out.propose.clear();
             out.reconnect.clear();
             out.send.clear();
-            out.lease_until_ms = 0;
         }
         out
     }
@@ -250,6 +294,10 @@ impl Cluster {
 
     /// Until when this node may serve as master.
     pub fn lease_until_ms(&self, now_ms: u64) -> u64 {
+        // The successor of a node that is reset serves without waiting for the end of its lease.
+        if self.is_copy || self.is_resetting() {
+            return 0;
+        }
         self.lease.until_ms(&detector(&self.registry, self, now_ms), &self.table)
     }
 
@@ -260,13 +308,19 @@ impl Cluster {
     }
 
     /// Whether this node has been admitted to another cluster, and does not have its registry yet.
+    #[cfg(test)]
     pub fn is_joining(&self) -> bool {
         self.joining.is_joining()
     }
 
-    /// Whether this node asks another cluster to admit it, or is on its way there.
-    pub fn is_asking_to_join(&self) -> bool {
-        self.joining.is_joining() || self.may_join() && self.joining.has_meetings()
+    /// Whether this process runs on a copy of the directory of a node that runs ([`Input::IsCopy`]).
+    pub fn is_copy(&self) -> bool {
+        self.is_copy
+    }
+
+    /// What this node reports about itself.
+    pub fn myself(&self) -> &OwnRecord {
+        &self.myself
     }
 
     /// The newest snapshot.
@@ -313,6 +367,8 @@ impl Cluster {
         self.pass_on_reports(now_ms, out);
         self.do_leader_duties(now_ms, out);
         self.migrate_replica(now_ms, out);
+        self.step_departures(now_ms, None, out);
+        self.watch_membership(now_ms, out);
         self.refresh_view(now_ms, out);
     }
 
@@ -363,7 +419,11 @@ impl Cluster {
             out.events.push(Event::MeetFailed { target, refusal });
         }
         if let Some((cluster, seeds)) = self.joining.due_again(now_ms) {
-            out.events.push(Event::Join { cluster, seeds });
+            out.orders.push(Order::Join { cluster, seeds });
+        }
+        let asks_to_join = self.may_join() && self.joining.has_meetings();
+        if asks_to_join && !self.may_ask_to_join(out) {
+            return;
         }
         for (target, token) in self.joining.due(now_ms, self.may_join()) {
             let Some(request) = self.join_request(token) else { continue };
@@ -489,6 +549,28 @@ impl Cluster {
         }
     }
 
+    /// Reports whether clients are served. That they are not is no failure during the first node timeout
+    /// after a start, and in a new cluster whose slots were never all assigned.
+    fn report_serving(&mut self, now_ms: u64, down: Option<DownReason>, out: &mut Outputs) {
+        let timeout_ms = self.node_timeout_ms();
+        let start_ends = |since_ms: &mut u64| match down {
+            None | Some(DownReason::Copy) => true,
+            Some(DownReason::SlotUnassigned) => {
+                *since_ms = now_ms;
+                false
+            }
+            Some(_) => now_ms - *since_ms > timeout_ms,
+        };
+        let has_ended = self.starting_since_ms.take_if(start_ends).is_some();
+        if self.reported_down.replace(down) != Some(down) || has_ended {
+            self.routes_are_stale = true;
+            out.events.push(match (down, self.starting_since_ms) {
+                (Some(down), Some(_)) => Event::NotServingYet(down),
+                _ => Event::Serving(down),
+            });
+        }
+    }
+
     fn refresh_view(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();
         let detector = detector(&registry, self, now_ms);
@@ -511,14 +593,11 @@ impl Cluster {
         };
         let serves = registry.serves_slots(self.me);
         let has_lease = serves && now_ms < self.lease_until_ms(now_ms);
-        if core::mem::replace(&mut self.had_lease, has_lease) && serves && !has_lease {
+        if core::mem::replace(&mut self.had_lease, has_lease) && serves && !has_lease && !self.is_resetting()
+        {
             out.events.push(Event::LeaseExpired);
         }
-        if self.reported_down != Some(down) {
-            self.reported_down = Some(down);
-            self.routes_are_stale = true;
-            out.events.push(Event::Serving(down));
-        }
+        self.report_serving(now_ms, down, out);
         if !self.routes_are_stale && now_ms.saturating_sub(self.view.taken_ms) < VIEW_MS_MAX {
             return;
         }

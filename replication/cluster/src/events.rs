@@ -1,86 +1,41 @@
-//! What the cluster core tells its driver: what to do with the log and with clients, and what happened, for
-//! the server's log file.
+//! What has happened in the cluster, for the node's log file.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::fmt;
 
-use holdfast_ids::{ClusterId, Epoch, LogPoint, NodeId, ShardId, SlotRange};
+use holdfast_ids::{Epoch, LogPoint, NodeId, ShardId};
 
-use crate::change::{NodeRecord, Refusal};
+use crate::change::Refusal;
 use crate::durations::Durations;
+use crate::in_sync::OutOfSyncReason;
 use crate::join::Target;
-use crate::slot_table::range_len;
+use crate::may_begin::Doubt;
 use crate::view::DownReason;
 
-/// This node's role in its shard.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Role {
-    /// It leads the shard.
-    Master,
-    /// It follows the shard's master.
-    Replica {
-        /// The master.
-        master: NodeId,
-    },
-}
-
-/// Something happened. The driver writes every event to the server's log file. `Role`, `Fence`,
-/// `PauseWrites`, `ResumeWrites`, `Join`, `Removed`, `Met`, `MeetFailed`, `MoveSlots` and `MigrateReplica`
-/// ask it to act, too.
+/// Something has happened. The driver writes it to the log file, and does nothing else about it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// This node has another shard, epoch, role or master than before (also sent once after the start).
-    ///
-    /// A master takes no frame of an older epoch, appends an EpochStart when the log's epoch is older,
-    /// applies what is logged, and serves. A replica follows `master`; when it rejoins, it sets a diverged
-    /// tail aside. When the log is that of another shard, the log and the data are of no use here: a replica
-    /// takes a full copy, and a master (a node that was forgotten and founded a cluster again) starts empty.
-    ///
-    /// Afterwards feed [`crate::Input::Log`] with `fence` at least `epoch`.
-    Role {
-        /// Its shard.
-        shard: ShardId,
-        /// The shard's epoch.
-        epoch: Epoch,
-        /// Its role.
-        role: Role,
-    },
-    /// An election at `epoch` is under way in this node's shard. Accept no more frames of an older epoch, and
-    /// send no more acknowledgements of one, neither to a master nor to a client. Once that is certain, feed
-    /// [`crate::Input::Log`] with `fence` at least `epoch`.
-    Fence {
-        /// The shard.
-        shard: ShardId,
-        /// The election's epoch.
-        epoch: Epoch,
-    },
-    /// Hold clients' writes and everything else that appends to the log (expiry, eviction), but go on
-    /// streaming. Then feed [`crate::Input::WritesPaused`].
-    PauseWrites {
-        /// The shard.
-        shard: ShardId,
-        /// The handover's epoch.
-        epoch: Epoch,
-        /// The replica that takes over.
-        to: NodeId,
-    },
-    /// The handover is over. Let the held writes go on, or answer them with MOVED if this node is a replica
-    /// by now.
-    ResumeWrites {
-        /// The shard.
-        shard: ShardId,
-    },
-    /// This node is now a member of another cluster. Leave its own metadata group, drop that group's log, and
-    /// become a learner of the new group. Feed nothing but ticks and messages until the new registry arrives.
-    Join {
-        /// The cluster.
-        cluster: ClusterId,
-        /// Members to contact.
-        seeds: Vec<NodeRecord>,
-    },
-    /// This node is no longer a member of its cluster: found a cluster of its own again.
+    /// This node is no longer a member of its cluster.
     Removed,
+    /// This node has found out that its cluster has forgotten it.
+    ForgottenWhileAway,
+    /// This node is master by the register, and asks for an election instead of leading.
+    ElectionFirst {
+        /// The shard.
+        shard: ShardId,
+        /// Why.
+        doubt: Doubt,
+    },
+    /// This master has a replica dropped from the in-sync set.
+    ReplicaLeavesSet {
+        /// The replica.
+        node: NodeId,
+        /// Why.
+        why: OutOfSyncReason,
+    },
+    /// This master has a replica added to the in-sync set.
+    ReplicaJoinsSet(NodeId),
     /// A CLUSTER MEET succeeded: both nodes are members of one cluster.
     Met {
         /// The node that was met.
@@ -114,14 +69,6 @@ pub enum Event {
         /// The replica that is to take over.
         to: NodeId,
     },
-    /// `cluster-rebalance-slots`: this node, the metadata leader, has these slots moved, as by CLUSTER
-    /// MIGRATESLOTS.
-    MoveSlots {
-        /// The slots, all of one shard.
-        slots: Vec<SlotRange>,
-        /// The master that gets them.
-        to: NodeId,
-    },
     /// This node is a replica that its master can spare. It is to follow another master, which has no
     /// replica.
     MigrateReplica {
@@ -130,6 +77,8 @@ pub enum Event {
     },
     /// Whether clients are served has changed: `None` when they are, otherwise the reason why not.
     Serving(Option<DownReason>),
+    /// Clients are not served yet, for a reason that every start and every new cluster has for a moment.
+    NotServingYet(DownReason),
     /// A node has not answered for the node timeout (PFAIL).
     Suspected(NodeId),
     /// The host of a node refuses connections to the node's bus port: the process has ended.
@@ -190,22 +139,50 @@ pub enum Event {
     Voters(BTreeSet<NodeId>),
 }
 
+impl Event {
+    /// Whether it is logged as a warning: something is wrong. A healthy cluster starts and stops without one.
+    pub fn is_warning(&self) -> bool {
+        match self {
+            Self::ReplicaLeavesSet { why, .. } => *why != OutOfSyncReason::Left,
+            Self::Failed { .. }
+            | Self::UncleanPromotion { .. }
+            | Self::LeaseExpired
+            | Self::CannotWriteLog { .. }
+            | Self::MeetFailed { .. }
+            | Self::HandoverFailed { .. }
+            | Self::ForgottenWhileAway
+            | Self::ElectionFirst { .. }
+            | Self::Serving(Some(_)) => true,
+            _ => false,
+        }
+    }
+}
+
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Role { shard, epoch, role: Role::Master } => {
-                write!(f, "This node is the master of shard {shard} at epoch {epoch}")
-            }
-            Self::Role { shard, epoch, role: Role::Replica { master } } => {
-                write!(f, "This node is a replica of {master} in shard {shard} at epoch {epoch}")
-            }
-            Self::Fence { shard, epoch } => write!(f, "Shard {shard} is choosing a master for epoch {epoch}"),
-            Self::PauseWrites { shard, epoch, to } => {
-                write!(f, "Holding writes: handing shard {shard} over to {to} at epoch {epoch}")
-            }
-            Self::ResumeWrites { shard } => write!(f, "Writes go on: the handover of shard {shard} is over"),
-            Self::Join { cluster, .. } => write!(f, "Joining cluster {cluster}"),
             Self::Removed => f.write_str("This node is no longer a member of its cluster"),
+            Self::ForgottenWhileAway => {
+                f.write_str("this node was forgotten by its cluster while it was away")
+            }
+            Self::ElectionFirst { shard, doubt: Doubt::Damaged } => write!(
+                f,
+                "This node's slot images are damaged: it leads nothing, another member in sync is to lead shard {shard}"
+            ),
+            Self::ElectionFirst { shard, doubt: Doubt::Untrusted } => write!(
+                f,
+                "This node's log may have lost its end in a restart of the machine, or its directory was copied: an election comes first in shard {shard}"
+            ),
+            Self::ReplicaLeavesSet { node, why: OutOfSyncReason::Left } => {
+                write!(f, "Replica {node} asks to leave the in-sync set")
+            }
+            Self::ReplicaLeavesSet { node, why } => {
+                write!(f, "a replica lags: it is to leave the in-sync set replica={node} why={}", why.name())
+            }
+            Self::ReplicaJoinsSet(node) => {
+                write!(f, "Replica {node} has caught up: it is to join the in-sync set")
+            }
+            Self::NotServingYet(down) => write!(f, "The cluster does not serve yet ({})", down.name()),
             Self::Met { target } => {
                 write!(f, "CLUSTER MEET with {}:{}: it is a member", target.ip, target.bus_port)
             }
@@ -225,11 +202,6 @@ impl fmt::Display for Event {
             Self::RebalanceHandover { shard, to } => write!(
                 f,
                 "cluster-rebalance-masters: having shard {shard} handed over to {to}, so that no machine has more masters than it needs"
-            ),
-            Self::MoveSlots { slots, to } => write!(
-                f,
-                "cluster-rebalance-slots: having {} slots moved to {to} from the master with the most",
-                slots.iter().map(|range| range_len(*range)).sum::<usize>()
             ),
             Self::MigrateReplica { to } => write!(
                 f,

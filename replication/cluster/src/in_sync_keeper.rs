@@ -3,11 +3,11 @@
 //! can take effect at any time until the register's generation moves. Until then the master acts as if it
 //! already had.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 
 use holdfast_ids::{CommitLimit, Lsn, NodeId};
 
-use crate::in_sync::{Ack, Follower, SetChange, WriteAck, next_set};
+use crate::in_sync::{Ack, Follower, OutOfSyncReason, SetChange, WriteAck, next_set};
 
 /// What the commit rule depends on, besides the set and the members' acknowledgements.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +18,21 @@ pub struct CommitTerms {
     pub has_replicas: bool,
     /// `appendfsync always`: a member has a write only when it is on its disk.
     pub durable: bool,
+}
+
+/// A change of the in-sync set that the metadata group is to be asked for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct InSyncChange {
+    /// The `write-ack` that the register is to have. `None`: the change is about the set.
+    pub write_ack: Option<WriteAck>,
+    /// The in-sync set as this node knows it.
+    pub from: BTreeSet<NodeId>,
+    /// The wanted set. It is the same as `from` if the change only makes older proposals void.
+    pub to: BTreeSet<NodeId>,
+    /// The generation of the shard's register as this node knows it.
+    pub generation: u64,
+    /// Why replicas are to be dropped.
+    pub why_dropped: BTreeMap<NodeId, OutOfSyncReason>,
 }
 
 /// What a master knows of its shard's in-sync set, and of its own proposals that can still take effect.
@@ -134,6 +149,17 @@ impl InSyncKeeper {
             SetChange::Shrink(to) if to.len() == 1 => durable_lsn >= self.acknowledged_lsn,
             change => self.has_all(change, followers),
         }
+    }
+
+    /// The change as the metadata group is to be asked for it, without the reasons.
+    pub fn proposal(&self, change: SetChange) -> InSyncChange {
+        let from = self.in_sync.clone();
+        let (to, write_ack) = match change {
+            SetChange::Shrink(to) | SetChange::Grow(to) => (to, None),
+            SetChange::Confirm => (from.clone(), None),
+            SetChange::WriteAck(write_ack) => (from.clone(), Some(write_ack)),
+        };
+        InSyncChange { write_ack, from, to, generation: self.generation, why_dropped: BTreeMap::new() }
     }
 
     /// Whether every replica that is to be added has everything that clients were told is done.

@@ -8,11 +8,14 @@ use alloc::vec::Vec;
 
 use holdfast_ids::{Epoch, Incarnation, LogPoint, NodeId, Zone};
 
-use crate::change::{Change, NodeAddress, Refusal};
+use crate::asks::{Answer, Ask, Ticket};
+use crate::change::{Change, NodeAddress};
 use crate::events::Event;
 use crate::in_sync::WriteAck;
+use crate::in_sync_keeper::InSyncChange;
 use crate::join::Target;
 use crate::message::{LogReport, Message, SyncedLog, Whereabouts};
+use crate::orders::{Done, Job, Order};
 use crate::registry::Registry;
 use crate::view::View;
 
@@ -29,9 +32,11 @@ pub struct Settings {
     /// `cluster-replica-validity-factor`; with 0 a replica may win an election however long its stream has
     /// been down.
     pub replica_validity_factor: u64,
-    /// `write-ack`: when this node acknowledges writes as a master. Its driver has the shard's register
-    /// record it, and elections follow the register.
+    /// `write-ack`: when this node acknowledges writes as a master. The shard's register records it, and
+    /// elections follow the register.
     pub write_ack: WriteAck,
+    /// `replica-lag-max`.
+    pub replica_lag_max_ms: u64,
     /// `cluster-rebalance-masters`. Only the setting of the metadata leader has an effect.
     pub rebalance_masters: bool,
     /// `cluster-rebalance-slots-delay`: for how long the cluster has to be well, and no other slots may have
@@ -46,6 +51,9 @@ pub struct Settings {
     /// A log that is shorter than before its node's last start may lack acknowledged writes. Off only where a
     /// simulation shows that another rule against such logs is needed.
     pub compares_logs: bool,
+    /// The last living member in sync of a shard with slots may not leave. Off only where a simulation shows
+    /// that this is needed.
+    pub keeps_last_copy: bool,
 }
 
 impl Default for Settings {
@@ -56,11 +64,13 @@ impl Default for Settings {
             require_full_coverage: true,
             replica_validity_factor: 10,
             write_ack: WriteAck::Local,
+            replica_lag_max_ms: 2000,
             rebalance_masters: false,
             rebalance_slots_after_ms: None,
             migration_barrier: None,
             unclean_failover: false,
             compares_logs: true,
+            keeps_last_copy: true,
         }
     }
 }
@@ -81,25 +91,15 @@ pub struct OwnRecord {
     pub follows: Vec<Incarnation>,
 }
 
-/// The kinds of CLUSTER FAILOVER.
+/// This node's part in the metadata group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Failover {
-    /// Without an argument: the master hands over, and no write is lost.
-    Graceful,
-    /// FORCE: the master is not asked. Under `write-ack in-sync` the replica wins only if it is in the
-    /// in-sync set. Under `local`, writes that the master acknowledged and the replica lacks are lost.
-    Force,
-    /// TAKEOVER: the same as FORCE. It needs a majority of the voters, too.
-    Takeover,
-    /// TAKEOVER ACCEPT-LOSS: this node leads although it lacks acknowledged writes, because no member that
-    /// may have them can be reached.
-    AcceptLoss {
-        /// Nothing happens. The answer says whether it would.
-        only_asks: bool,
-    },
-    /// This node is a master that is about to stop. It asks its best replica to take over, preferably one
-    /// that is in sync.
-    MasterStops,
+pub enum GroupPart {
+    /// It has none.
+    None,
+    /// It has not heard from a leader lately.
+    Leaderless,
+    /// It leads the group, or has heard from its leader lately.
+    HearsLeader,
 }
 
 /// One input of the core.
@@ -137,8 +137,19 @@ pub enum Input {
         /// this one.
         is_final: bool,
     },
-    /// The driver could not do what [`Event::Join`] asked for. The event comes again.
-    JoinFailed,
+    /// The driver could not carry out [`Order::Join`], for this reason. The order comes again.
+    JoinFailed(String),
+    /// This node has founded a cluster of its own.
+    Founded {
+        /// Its id from now on.
+        node: NodeId,
+        /// The new cluster's registry.
+        registry: Arc<Registry>,
+    },
+    /// The driver could not carry out [`Order::StartAgain`] or [`Order::Found`], for this reason.
+    NotFounded(String),
+    /// This node's part in the metadata group. Fed before each tick.
+    Group(GroupPart),
     /// This process was started on a copy of the directory of a node that runs. It takes part in nothing from
     /// now on.
     IsCopy,
@@ -148,14 +159,15 @@ pub enum Input {
     Leader(Option<NodeId>),
     /// The nodes whose votes count in the metadata group's Raft. They follow the registry's voters.
     Voting(Arc<BTreeSet<NodeId>>),
-    /// Whether this node can vote in the metadata group. It cannot when its Raft has stopped, and should not
-    /// when it is about to stop.
+    /// Whether this node can vote in the metadata group. It cannot when its Raft has stopped, or its disk
+    /// hangs.
     CanVote(bool),
-    /// Where this node's own log stands. Fed after a fence or role was carried out, and every 100 ms or so.
+    /// Where this node's own log stands. Fed after a fence or role was carried out, before each registry, and
+    /// every 100 ms or so.
     Log(LogReport),
     /// Writes are held for the handover at `epoch`: the log ends at `end` and stays there.
     WritesPaused {
-        /// The handover's epoch, from [`Event::PauseWrites`].
+        /// The handover's epoch, from [`Order::PauseWrites`].
         epoch: Epoch,
         /// The log's end.
         end: LogPoint,
@@ -164,12 +176,12 @@ pub enum Input {
     Remembered(BTreeMap<NodeId, SyncedLog>),
     /// Whether this node holds any key. A node that does joins no other cluster.
     HoldsKeys(bool),
-    /// CLUSTER MEET. Answered at once; the core goes on trying for the node timeout, or until no attempt can
-    /// succeed.
-    Meet(Target),
-    /// CLUSTER FAILOVER on this node, or a master's request to be replaced. The answer says whether the
-    /// failover begins.
-    Failover(Failover),
+    /// A client, or the server, asks for something.
+    Asked(Ticket, Ask),
+    /// The driver has done the work of an [`Order::Do`].
+    Done(Job, Done),
+    /// The answer to [`Order::PlanInSyncSet`].
+    InSyncPlan(InSyncChange),
     /// This node's address, zone or flags changed (CONFIG SET, or the node learned its own address).
     OwnRecord(OwnRecord),
     /// A directive changed (CONFIG SET).
@@ -199,8 +211,10 @@ pub struct Send {
 pub struct Outputs {
     /// A new snapshot to publish; `None` while the previous one still holds.
     pub view: Option<Arc<View>>,
-    /// What the driver has to carry out, and news for the log file.
+    /// News for the log file.
     pub events: Vec<Event>,
+    /// What the driver has to carry out.
+    pub orders: Vec<Order>,
     /// Changes to propose to the metadata group through its leader. The registry shows whether they were
     /// accepted. A refusal means that another proposal came first. A second later the core proposes again
     /// what is still needed.
@@ -211,8 +225,8 @@ pub struct Outputs {
     pub found: Vec<Whereabouts>,
     /// Messages to send.
     pub send: Vec<Send>,
-    /// The answer to [`Input::Meet`] or [`Input::Failover`].
-    pub answer: Option<Result<(), Refusal>>,
+    /// Answers to [`Input::Asked`], of this step or an earlier one.
+    pub answers: Vec<(Ticket, Answer)>,
     /// Until when this node may serve as master, by the driver's clock. The server compares it with the time
     /// at which a read was done.
     pub lease_until_ms: u64,
@@ -221,4 +235,10 @@ pub struct Outputs {
     pub is_cut_off: bool,
     /// The latest time for the next [`Input::Tick`].
     pub wake_at_ms: u64,
+}
+
+impl Outputs {
+    pub(crate) fn answer(&mut self, ticket: Option<Ticket>, answer: Answer) {
+        self.answers.extend(ticket.map(|ticket| (ticket, answer)));
+    }
 }

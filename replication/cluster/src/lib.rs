@@ -26,14 +26,24 @@
 //!    Feed [`Input::HoldsKeys`] when it changes, and [`Input::OwnRecord`] when this node learns its own
 //!    address (the local address of a bus connection will do). `now_ms` is a monotonic clock that starts well
 //!    above 0 (0 means "never" in [`Liveness`]).
-//! 3. Act on [`Outputs`] field by field: publish the view, carry out the events, propose, send, answer. A
-//!    message to a node goes to the address that the registry has for it; a message that cannot be sent is
-//!    dropped. Changes are proposed through the metadata leader (forwarded if that is another node); a
-//!    refusal is only logged at debug level.
-//! 4. Commands that are a plain change (ADDSLOTS, REPLICATE, FORGET …) do not pass through `step`: propose
-//!    the change and answer with its [`Outcome`]. The display text of a [`Refusal`] is the text of the error
-//!    reply. MEET and FAILOVER are inputs of `step`. RESET: propose [`Change::LeaveCluster`] (when the node
-//!    is not alone), then found a new cluster as on a fresh data directory.
+//! 3. Act on [`Outputs`] field by field: publish the view, log the events, carry out the [`Order`]s, propose,
+//!    send, answer. A message to a node goes to the address that the registry has for it; a message that
+//!    cannot be sent is dropped. Changes are proposed through the metadata leader (forwarded if that is
+//!    another node).
+//! 4. Pass on what clients ask for as [`Input::Asked`]. The display text of an [`AskError`] is the text of
+//!    the error reply.
+//!
+//! # Where a judgement is
+//!
+//! | question | module |
+//! |---|---|
+//! | Who may win an election? | [`promotion`] |
+//! | May a master begin to lead after a start? | [`may_begin`]; after an older directory `cluster/older_directories.rs` |
+//! | May this node serve now? | [`lease`] |
+//! | Who is in sync? | [`steadiness`], [`in_sync`], [`in_sync_keeper`]; when it is proposed: `cluster/in_sync_set.rs` |
+//! | Who may leave, or be forgotten? | [`departure`], step by step in `cluster/departures.rs` |
+//! | Who may join? | [`join`] |
+//! | Is this process the node that it claims to be? | [`starts`] |
 //!
 //! # Raft's membership
 //!
@@ -50,24 +60,24 @@
 //!    the other voters at once.
 //! 2. A majority of voters suspects the node: [`Event::Failed`], which the voters broadcast.
 //! 3. The metadata leader's core proposes [`Change::BeginElection`].
-//! 4. Once that is committed, every member of the shard gets [`Event::Fence`]. Its driver stops taking frames
+//! 4. Once that is committed, every member of the shard gets [`Order::Fence`]. Its driver stops taking frames
 //!    of the old epoch and feeds `LogReport` with `fence` at the new one. Gossip carries these positions to
 //!    the leader.
 //! 5. When all living members have answered, or after a time limit, the leader proposes [`Change::Promote`]
 //!    of the freshest member. It waits until the old master can no longer serve ([`lease`]).
-//! 6. Once that is committed, every member of the shard gets [`Event::Role`].
+//! 6. Once that is committed, every member of the shard gets [`Order::Role`].
 //!
 //! Everything needed to go on is in the registry and in the positions that members repeat with each message,
 //! so a new metadata leader can finish a failover that another one began.
 //!
 //! # A planned failover
 //!
-//! 1. [`Input::Failover`] on the replica leads to [`Change::BeginHandover`].
-//! 2. The master gets [`Event::PauseWrites`], answers with [`Input::WritesPaused`] and tells the replica
+//! 1. [`Ask::Failover`] on the replica leads to [`Change::BeginHandover`].
+//! 2. The master gets [`Order::PauseWrites`], answers with [`Input::WritesPaused`] and tells the replica
 //!    where its log ends.
 //! 3. When the replica has applied the log up to that end, as its `LogReport` show, it proposes
 //!    [`Change::Promote`].
-//! 4. Both get [`Event::Role`], and the old master gets [`Event::ResumeWrites`].
+//! 4. Both get [`Order::Role`], and the old master gets [`Order::ResumeWrites`].
 //!
 //! When this takes too long, [`Change::AbortHandover`] and the promotion compete for one register, and writes
 //! resume only after the abort was committed.
@@ -117,6 +127,12 @@ pub mod gossip;
 pub mod lease;
 /// A master's part in keeping the in-sync set: the committed LSN, and which changes of the set it asks for.
 pub mod in_sync_keeper;
+/// Whether a replica lags, and whether it is steady enough to join the in-sync set.
+pub mod steadiness;
+/// Whether a master may begin to lead, or an election has to come first.
+pub mod may_begin;
+/// What the cluster cannot spare of a node that is to leave.
+pub mod departure;
 /// Elections: which members may win, and which one is the freshest.
 pub mod promotion;
 /// Planned failover without loss.
@@ -133,7 +149,11 @@ pub mod replica_migration;
 pub mod join;
 /// Who is a node: tells it from copies of its directory.
 pub mod starts;
-/// What the core tells its driver.
+/// What clients ask of the core, and why that can fail.
+pub mod asks;
+/// What the core tells its driver to do.
+pub mod orders;
+/// What has happened, for the log file.
 pub mod events;
 /// The inputs, outputs and settings of the core.
 pub mod interface;
@@ -147,18 +167,20 @@ mod world;
 #[cfg(test)]
 mod scenes;
 
+pub use asks::{Ask, AskError, Failover, ProposalError, Ticket};
 pub use change::{Change, Expected, NodeAddress, NodeRecord, Outcome, Refusal};
 pub use cluster::Cluster;
 pub use durations::Durations;
-pub use events::{Event, Role};
+pub use events::Event;
 pub use in_sync::{Ack, SetChange, WriteAck};
 pub use in_sync_keeper::InSyncKeeper;
-pub use interface::{Destination, Failover, Input, Outputs, OwnRecord, Send, Settings};
+pub use interface::{Destination, GroupPart, Input, Outputs, OwnRecord, Send, Settings};
 pub use join::Target;
 pub use message::{
     Body, Header, JoinRequest, LogReport, Message, MessageCounts, MessageKind, NodeReport, SyncedLog,
     Whereabouts,
 };
+pub use orders::{Done, Job, Order, Role, SlotContents, Work};
 pub use registry::Registry;
 pub use registry_delta::{RegistryDelta, RegistryHistory};
 pub use shard_register::{Pending, ShardRegister};

@@ -30,6 +30,9 @@ pub struct LogReport {
     /// The data are not whole only because they are of an earlier time. So the log's end says how new they
     /// are.
     pub outdated: bool,
+    /// Its slot images are damaged or outdated, and not in memory. Only the node itself knows this: messages
+    /// do not carry it.
+    pub damaged: bool,
     /// The log is sure to have everything that this node ever acknowledged: it lost no tail in a restart, and
     /// was not thrown away to be copied anew. Otherwise it may lack acknowledged writes.
     pub trusted: bool,

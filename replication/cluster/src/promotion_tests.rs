@@ -35,6 +35,7 @@ fn answered(n: u8, lsn: u64) -> MemberState {
         applied_lsn: Lsn(lsn),
         whole: true,
         outdated: false,
+        damaged: false,
         trusted: true,
         stream_down_ms: 0,
         can_write: true,

@@ -7,7 +7,7 @@ use std::vec::Vec;
 
 use holdfast_ids::{Epoch, Zone};
 
-use crate::testing::{cluster, node_id, node_number, record, shard_id, slots};
+use crate::testing::{asked, cluster, node_id, node_number, record, shard_id, slots};
 use crate::voters::GROUP_MEMBERS_MAX;
 use crate::world::{TIMEOUT_MS, World};
 use crate::*;
@@ -59,6 +59,8 @@ mod suspicions;
 mod handovers;
 /// Nodes are forgotten, voters are spread, and a node that was away catches up.
 mod members;
+/// Nodes leave, and take nothing away that the cluster needs.
+mod departures;
 /// Votes move while nodes are killed or stop.
 mod votes;
 /// A hundred nodes; and random faults of all kinds.

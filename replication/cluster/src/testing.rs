@@ -5,7 +5,9 @@ use std::vec::Vec;
 
 use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotId, SlotRange, Zone};
 
+use crate::asks::{Ask, Ticket};
 use crate::change::{Change, NodeAddress, NodeRecord, Outcome};
+use crate::interface::Input;
 use crate::registry::Registry;
 
 /// The id of node `n`.
@@ -94,4 +96,9 @@ pub fn cluster(masters: u8, replicas: u8) -> Registry {
 /// The number of a node.
 pub fn node_number(id: NodeId) -> u8 {
     id.0[0]
+}
+
+/// A client asks for this.
+pub fn asked(ask: Ask) -> Input {
+    Input::Asked(Ticket(0), ask)
 }

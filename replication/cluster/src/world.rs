@@ -6,6 +6,8 @@
 mod control;
 /// What stands in for the metadata group and for the log streams.
 mod stand_ins;
+/// What stands in for the driver.
+mod orders;
 
 use std::boxed::Box;
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,6 +54,8 @@ pub struct Node {
     next_tick_ms: u64,
     pub settings: Settings,
     pub no_failover: bool,
+    /// What its slots hold.
+    pub contents: SlotContents,
 }
 
 struct Group {
@@ -65,6 +69,7 @@ struct Group {
 enum Delivery {
     Message { to: NodeId, message: Box<Message> },
     Registry { to: NodeId, registry: Arc<Registry> },
+    Done { to: NodeId, job: Job, done: Done },
 }
 
 /// The simulated cluster.
@@ -81,7 +86,8 @@ pub struct World {
     sequence: u64,
     rng: Random,
     pub events: Vec<(u64, NodeId, Event)>,
-    pub answers: Vec<Result<(), Refusal>>,
+    orders: Vec<Order>,
+    pub answers: Vec<Result<(), AskError>>,
     /// Per shard: the last position acknowledged to a client.
     pub acknowledged: BTreeMap<ShardId, LogPoint>,
     pub messages: u64,
@@ -94,6 +100,8 @@ pub struct World {
     pub without_registries: BTreeSet<NodeId>,
     /// Proposals of this node are lost.
     pub loses_proposals_of: Option<NodeId>,
+    /// Proposals whose outcome a core waits for are not made, and end with this error.
+    pub proposals_fail_with: Option<ProposalError>,
 }
 
 impl World {
@@ -110,6 +118,7 @@ impl World {
             sequence: 0,
             rng: Random::new(seed),
             events: Vec::new(),
+            orders: Vec::new(),
             answers: Vec::new(),
             acknowledged: BTreeMap::new(),
             messages: 0,
@@ -118,6 +127,7 @@ impl World {
             lossy: BTreeSet::new(),
             without_registries: BTreeSet::new(),
             loses_proposals_of: None,
+            proposals_fail_with: None,
         };
         for n in 1..=count {
             let cluster = ClusterId([n; 20]);
@@ -152,6 +162,7 @@ impl World {
         }
         world.run(2000.max(longest_ms + 500));
         world.events.clear();
+        world.orders.clear();
         world
     }
 
@@ -169,7 +180,7 @@ impl World {
             applied: Arc::new(self.groups.get(&group).map(|g| g.registry.clone()).unwrap_or_default()),
             incarnation: 0,
             remembered: BTreeMap::new(),
-            positions: LogReport::default(),
+            positions: LogReport { trusted: true, ..LogReport::default() },
             log: LogPoint::default(),
             unsynced_bytes: 0,
             role: None,
@@ -182,6 +193,7 @@ impl World {
             next_tick_ms: self.now_ms + self.rng.below(TICK_MS as usize) as u64,
             settings: Settings { node_timeout_ms: TIMEOUT_MS, ..Settings::default() },
             no_failover: false,
+            contents: SlotContents::default(),
         };
         self.nodes.insert(id, node);
     }
@@ -216,6 +228,7 @@ impl World {
                     self.feed(to, Input::Received { message, from_ip: Some("127.0.0.1".to_string()) });
                 }
                 Delivery::Registry { to, registry } => self.feed(to, Input::Registry(registry)),
+                Delivery::Done { to, job, done } => self.feed(to, Input::Done(job, done)),
             }
         }
         if self.now_ms.is_multiple_of(STREAM_MS) {
@@ -269,22 +282,25 @@ impl World {
         }
         let out = node.core.as_mut().unwrap().step(now_ms, input);
         node.next_tick_ms = node.next_tick_ms.min(out.wake_at_ms);
-        self.answers.extend(out.answer);
-        for event in out.events {
-            self.on_event(id, event);
+        self.answers.extend(out.answers.into_iter().map(|(_, answer)| answer.map(drop)));
+        self.events.extend(out.events.into_iter().map(|event| (now_ms, id, event)));
+        for order in out.orders {
+            self.carry_out(id, order);
         }
         for change in out.propose {
-            let group = self.nodes[&id].group;
-            let leader = self.groups[&group].leader;
-            if self.loses_proposals_of != Some(id)
-                && leader.is_some_and(|l| self.reaches_leader(id, l) && self.can_commit(l, group))
-            {
-                self.commit(group, change);
+            if self.can_propose(id) {
+                self.commit(self.nodes[&id].group, change);
             }
         }
         for Send { to, message } in out.send {
             self.post(id, to, message);
         }
+    }
+
+    fn can_propose(&self, id: NodeId) -> bool {
+        let group = self.nodes[&id].group;
+        let is_reached = |leader| self.reaches_leader(id, leader) && self.can_commit(leader, group);
+        self.loses_proposals_of != Some(id) && self.groups[&group].leader.is_some_and(is_reached)
     }
 
     fn post(&mut self, from: NodeId, to: Destination, message: Message) {
@@ -316,54 +332,5 @@ impl World {
         self.sequence += 1;
         let at = self.now_ms + 1 + self.rng.below(4) as u64;
         self.in_flight.insert((at, self.sequence), delivery);
-    }
-
-    /// Carries out what an event asks the driver to do.
-    fn on_event(&mut self, id: NodeId, event: Event) {
-        self.events.push((self.now_ms, id, event.clone()));
-        let node = self.nodes.get_mut(&id).unwrap();
-        match event {
-            Event::Role { shard, epoch, role } => {
-                let stays = node.role.is_none_or(|(old, _, _)| old == shard);
-                if !stays {
-                    node.log = LogPoint::default();
-                }
-                node.fence = if stays { node.fence.max(epoch) } else { epoch };
-                node.role = Some((shard, epoch, role));
-                if role == Role::Master {
-                    node.positions.whole = true;
-                    if node.log.epoch < epoch {
-                        node.log = LogPoint { epoch, lsn: node.log.lsn.advance(1) };
-                    }
-                } else if !stays {
-                    node.positions.whole = false;
-                }
-                self.report_positions(id);
-            }
-            Event::Fence { epoch, .. } => {
-                node.fence = node.fence.max(epoch);
-                self.report_positions(id);
-            }
-            Event::PauseWrites { epoch, .. } => {
-                node.paused_writes = true;
-                let end = node.log;
-                self.feed(id, Input::WritesPaused { epoch, end });
-            }
-            Event::ResumeWrites { .. } => node.paused_writes = false,
-            Event::MoveSlots { slots, to } => {
-                let group = node.group;
-                let registry = &self.groups[&group].registry;
-                let seen = |shard: ShardId| registry.shards[&shard].expected();
-                let from = registry.slots.owner(slots[0].first).unwrap();
-                let (to, _) = registry.shard_of(to).unwrap();
-                let change = Change::MoveSlots { slots, from, source: seen(from), to, target: seen(to) };
-                self.commit(group, change);
-            }
-            Event::Join { cluster, .. } => {
-                node.group = cluster;
-                node.applied = Arc::new(Registry::default());
-            }
-            _ => {}
-        }
     }
 }

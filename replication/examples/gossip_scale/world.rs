@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use holdfast_cluster::random::Random;
 use holdfast_cluster::{
-    Cluster, Destination, Event, Input, LogReport, Message, MessageKind, NodeRecord, OwnRecord, Registry,
-    Send, Settings,
+    Cluster, Destination, Event, Input, LogReport, Message, MessageKind, NodeRecord, Order, OwnRecord,
+    Registry, Send, Settings,
 };
 use holdfast_ids::{Epoch, LogPoint, Lsn, NodeId, Zone};
 use holdfast_replication::metadata_group::GroupState;
@@ -343,7 +343,9 @@ impl World {
         }
         for event in out.events {
             self.note_event(node, &event);
-            self.carry_out(node, &event);
+        }
+        for order in out.orders {
+            self.carry_out(node, &order);
         }
         if let Some(group) = &self.group {
             out.propose.into_iter().for_each(|change| group.propose(node, change));
@@ -353,9 +355,9 @@ impl World {
         }
     }
 
-    /// Does what an event of an election asks the driver to do.
-    fn carry_out(&mut self, node: usize, event: &Event) {
-        let (Event::Fence { epoch, .. } | Event::Role { epoch, .. }) = event else { return };
+    /// Carries out the orders of an election.
+    fn carry_out(&mut self, node: usize, order: &Order) {
+        let (Order::Fence { epoch, .. } | Order::Role { epoch, .. }) = order else { return };
         if self.group.is_some() {
             let positions = &mut self.nodes[node].positions;
             positions.fence = positions.fence.max(*epoch);

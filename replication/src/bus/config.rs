@@ -29,8 +29,6 @@ pub struct BusConfig {
     pub secrets: Secrets,
     /// The directives that the cluster core uses.
     pub settings: Settings,
-    /// `replica-lag-max`, ms: a replica that owes an acknowledgement for longer leaves the in-sync set.
-    pub replica_lag_max_ms: u64,
     /// Called with each new view of the cluster, before the events of the same step are logged.
     pub on_view: fn(&View),
 }

@@ -1,9 +1,8 @@
-//! Feeds the cluster core with events and carries out what it decides. The driver owns the sockets and the
-//! clock. It still judges three things itself: whether a log that is not trusted may lead, when the in-sync
-//! set changes, and when a node may leave. Its duties are listed in the documentation of
-//! [`holdfast_cluster`].
+//! Feeds the cluster core with what happens, and carries out its orders. The driver owns the sockets and the
+//! clock. Who may lead, who is in sync and who may leave is judged by the core alone; the driver's duties are
+//! listed in the documentation of [`holdfast_cluster`].
 
-use std::collections::BTreeSet;
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,56 +10,42 @@ use std::sync::Arc;
 use holdfast_cluster::WriteAck;
 use holdfast_cluster::change::{Change, Outcome};
 use holdfast_cluster::cluster::Cluster;
-use holdfast_cluster::events::{Event, Role};
-use holdfast_cluster::interface::{Destination, Input, Outputs, OwnRecord};
+use holdfast_cluster::interface::{Destination, GroupPart, Input, Outputs};
 use holdfast_cluster::join::Target;
-use holdfast_cluster::message::{Body, Whereabouts};
+use holdfast_cluster::message::Whereabouts;
+use holdfast_cluster::orders::{Done, Job};
 use holdfast_cluster::registry::Registry;
 use holdfast_cluster::view::View;
-use holdfast_ids::{ClusterId, Epoch, NodeId, ShardId};
 use holdfast_storage::store::Store;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::config::{AcceptServer, BusConfig};
-use super::leave_requests::{AfterLeaving, LeaveRequests};
+use super::config::BusConfig;
 use super::remembered_logs::RememberedLogs;
+use super::services::Services;
 use crate::links::address_book::AddressBook;
 use crate::links::{ConnectionEvent, Links, SharedIdentity};
 use crate::metadata_group::{GroupState, MetadataGroup};
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
-use crate::pubsub::PubSub;
 use crate::repair::source::members_to_ask;
-use crate::requests::{Answer, Request, RequestFailure, RequestReceiver};
+use crate::requests::{Request, RequestReceiver};
 use crate::status::Status;
-use crate::status::moves::new_move_name;
-use crate::stream::role::{Done, Order};
+use crate::stream::role::{RoleDone, RoleOrder};
 use crate::stream::shard_stream::ShardStream;
-use crate::transfer::{self, MoveContext};
 use crate::wire::frame::FrameKind;
 
 /// Opens the node's part in its cluster, and connects all parts.
 mod open;
 /// Requests of the server and of other nodes' moves of slots.
 mod on_request;
+/// Carries out the core's orders.
+mod orders;
 /// Finds members that are not where the registry has them.
 mod addresses;
-/// The in-sync set.
-mod in_sync_set;
-/// Whether this node may lead its shard.
-mod may_lead;
 /// What this node does when it is not taken for the node whose directory it has.
 mod own_start;
-/// Whether another member has the data of a node that is to leave.
-mod last_copy;
-/// How this node leaves its cluster.
+/// How this node joins another cluster, or founds one of its own.
 mod membership;
-/// Takes no writes while this node asks another cluster to admit it.
-mod asking_to_join;
-/// Has other nodes vote before a voter leaves the cluster.
-mod leaving_vote;
-/// CLUSTER RESET: has the cluster remove this node.
-mod reset;
 
 /// Interval at which the core gets the time and the log's positions.
 const TICK_MS: u64 = 100;
@@ -69,25 +54,12 @@ const SLOW_TICK_MS: u64 = 1000;
 /// The bus's thread is this late only when the whole process, or the machine, stood still.
 const STOOD_STILL_MS: u64 = 2000;
 
-/// A host name and bus port that are looked up because this node may be there. `None`: any member may be.
-type WantedHost = (Option<NodeId>, String, u16);
-
 /// The result of a task that the driver started.
 enum TaskResult {
-    /// A proposal was decided.
-    Proposed(Answer, Result<Outcome, RequestFailure>),
-    /// CLUSTER RESET: the cluster has removed this node, which now starts again with nothing.
-    Released { hard: bool, answer: Answer },
-    /// CLUSTER RESET: the cluster has not removed this node, and will not.
-    NotReleased { failure: RequestFailure, answer: Answer },
+    /// Work that the core has ordered.
+    Done(Job, Done),
     /// The addresses of a host where members may be.
-    LookedUp(WantedHost, io::Result<Vec<SocketAddr>>),
-    /// Whether this cluster forgot this node while it was away.
-    Forgotten(Option<ClusterId>, bool),
-    /// This node could not join the cluster that has admitted it.
-    NotJoined,
-    /// The outcome of a change of the in-sync set: why it failed, if it did.
-    InSync(Option<RequestFailure>),
+    LookedUp(addresses::WantedHost, io::Result<Vec<SocketAddr>>),
 }
 
 /// The bus of one node.
@@ -95,63 +67,27 @@ pub struct Driver {
     config: BusConfig,
     me: SharedIdentity,
     store: Arc<Store>,
+    cluster: Cluster,
+    status: Arc<Status>,
     group: MetadataGroup,
     group_state: watch::Receiver<GroupState>,
     book: AddressBook,
     links: Links,
     connection_events: mpsc::Receiver<ConnectionEvent>,
-    cluster: Cluster,
-    myself: OwnRecord,
-    status: Arc<Status>,
     requests: RequestReceiver,
+    askers: on_request::Askers,
     /// What copies the shard's log.
     stream: ShardStream,
-    /// Reports of the task that carries out orders of the stream.
-    done: mpsc::UnboundedReceiver<Done>,
-    /// The thread that sends and receives the log. Its tasks may wait for the disk or for a lock. Gossip, the
-    /// metadata group and leases run on the bus's own thread, so that they never wait for those.
-    stream_thread: platform::OwnThread,
-    pubsub: PubSub,
-    accept_server: AcceptServer,
-    /// What moves of slots need, in both directions.
-    move_context: Arc<MoveContext>,
-    /// Orders to move slots away, each with the number of cancellations so far.
-    moves: mpsc::UnboundedSender<(transfer::MoveOrder, u64)>,
+    /// Reports of the task that makes this node master or replica.
+    done: mpsc::UnboundedReceiver<RoleDone>,
+    services: Services,
     task_results: mpsc::UnboundedReceiver<TaskResult>,
     result_sender: mpsc::UnboundedSender<TaskResult>,
     /// What is sent here is stored for the next start.
     remembered_logs: watch::Sender<RememberedLogs>,
-    holds_keys: Option<bool>,
-    /// This node asks another cluster to admit it, and takes no writes.
-    asks_to_join: bool,
-    /// This directory is a copy, and its node runs elsewhere: this process takes part in nothing.
-    is_copy: bool,
     /// The data directory notes, or is about to, that this start is recorded.
     is_start_noted: bool,
-    /// This node is about to stop, and passes its vote on.
-    is_stopping: bool,
-    /// CLUSTER RESET is under way, so being removed from the cluster is expected.
-    is_resetting: bool,
-    /// When this node last was the master of slots without a lease.
-    without_lease_ms: u64,
-    /// A change of the in-sync set is proposed and not decided yet.
-    is_changing_in_sync: bool,
-    /// Requests that wait until this replica is out of the in-sync set.
-    leave_requests: LeaveRequests,
-    /// This node is to lead, but its data may lack acknowledged writes. An election among the in-sync set has
-    /// to come first.
-    needs_election: Option<(ShardId, Epoch)>,
-    /// Clients that wait for the outcome of a CLUSTER MEET.
-    pending_meets: Vec<(Target, Answer)>,
-    /// Since when this node has been in no cluster.
-    in_no_cluster_since_ms: Option<u64>,
-    /// Since when this node has not heard from a leader of the metadata group.
-    leaderless_since_ms: Option<u64>,
-    is_asking_whether_forgotten: bool,
-    /// The host names that are being looked up.
-    looking_up: BTreeSet<WantedHost>,
-    /// Host names are looked up again at this time, if that is still needed.
-    next_look_up_ms: u64,
+    look_ups: addresses::LookUps,
     last_slow_tick_ms: u64,
     /// A hundred milliseconds after the last tick at the latest; earlier when the core asks for it.
     next_tick_ms: u64,
@@ -178,10 +114,7 @@ impl Driver {
                 Some(event) = self.connection_events.recv() => self.on_connection_event(event).await,
                 Ok(()) = self.group_state.changed() => self.on_group_state().await,
                 Some(done) = self.done.recv() => self.on_done(done).await,
-                () = member.changed.notified() => {
-                    self.feed_positions().await;
-                    self.keep_in_sync_set();
-                }
+                () = member.changed.notified() => self.feed_positions().await,
                 Some(result) = self.task_results.recv() => self.on_task_result(result).await,
                 request = self.requests.recv() => {
                     let Some((request, answer)) = request else { break };
@@ -199,7 +132,7 @@ impl Driver {
 
     async fn stop(&mut self) {
         let (done, is_done) = oneshot::channel();
-        if self.stream.orders.send(Order::Stop { done }).is_ok() {
+        if self.stream.orders.send(RoleOrder::Stop { done }).is_ok() {
             is_done.await.ok();
         }
         self.group.stop().await;
@@ -217,24 +150,15 @@ impl Driver {
             );
         }
         self.next_tick_ms = now_ms + TICK_MS;
-        let holds_keys = self.store.slots().key_count() > 0;
-        if self.holds_keys != Some(holds_keys) {
-            self.holds_keys = Some(holds_keys);
-            self.feed(Input::HoldsKeys(holds_keys)).await;
-        }
+        self.feed(Input::HoldsKeys(self.store.slots().key_count() > 0)).await;
         self.feed_positions().await;
         self.feed(Input::CanVote(self.can_vote())).await;
+        self.feed(Input::Group(self.group_part())).await;
         self.feed(Input::Tick).await;
-        self.reopen_after_asking();
-        self.keep_in_sync_set();
-        self.finish_leave_requests();
         self.ask_nodes_in_doubt();
         let now_ms = platform::now_ms();
-        if !self.is_copy && now_ms.saturating_sub(self.last_slow_tick_ms) >= SLOW_TICK_MS {
+        if !self.cluster.is_copy() && now_ms.saturating_sub(self.last_slow_tick_ms) >= SLOW_TICK_MS {
             self.last_slow_tick_ms = now_ms;
-            self.request_election();
-            self.refound_when_in_no_cluster(now_ms).await;
-            self.ask_whether_forgotten(now_ms);
             self.find_members(now_ms).await;
             let registry = self.group_state.borrow().registry.clone();
             let refused_members = self.links.refused_nodes(|node| registry.nodes.contains_key(&node));
@@ -242,6 +166,21 @@ impl Driver {
             self.forget_earlier_secrets();
             self.remember_logs();
             self.stream.replicas.refresh();
+        }
+    }
+
+    /// Whether this node can use a vote. Raft waits for the disk, and a disk that hangs for the shard's log
+    /// hangs for Raft's, too, as soon as Raft writes.
+    fn can_vote(&self) -> bool {
+        let disk_hangs = self.group.has_hanging_disk() || self.stream.member.has_hanging_disk();
+        !disk_hangs && !self.group_state.borrow().has_stopped
+    }
+
+    fn group_part(&self) -> GroupPart {
+        match self.group.cluster() {
+            None => GroupPart::None,
+            Some(_) if self.group.has_leader() => GroupPart::HearsLeader,
+            Some(_) => GroupPart::Leaderless,
         }
     }
 
@@ -298,7 +237,7 @@ impl Driver {
             }
             ConnectionEvent::LeftSilently { address } => {
                 let hears_leader = self.cluster.view().leader.is_some() && self.group.has_leader();
-                if !hears_leader && !self.is_copy {
+                if !hears_leader && !self.cluster.is_copy() {
                     self.links.look_at(address);
                 }
             }
@@ -313,19 +252,18 @@ impl Driver {
                 platform::spawn(async move { group.serve(*connection).await });
             }
             ConnectionEvent::Connected { kind: FrameKind::LogStream, connection, from } => {
-                self.stream_thread
+                self.services
+                    .thread
                     .enter(|| platform::spawn(self.stream.sender.clone().serve(*connection, from)));
             }
             ConnectionEvent::Connected { kind: FrameKind::Messages, connection, .. } => {
-                self.stream_thread.enter(|| platform::spawn(self.pubsub.clone().receive(*connection)));
+                self.services.receive_messages(*connection);
             }
             ConnectionEvent::Connected { kind: FrameKind::Commands, connection, .. } => {
-                (self.accept_server)(*connection);
+                (self.services.accept_server)(*connection);
             }
             ConnectionEvent::Connected { kind: FrameKind::SlotTransfer, connection, .. } => {
-                self.stream_thread.enter(|| {
-                    platform::spawn(transfer::target::serve(self.move_context.clone(), *connection))
-                });
+                self.services.receive_slots(*connection);
             }
             ConnectionEvent::Connected { kind, connection, from } => {
                 tracing::warn!(peer = %connection.peer, %from, ?kind, "this version does not know this kind of connection");
@@ -337,9 +275,17 @@ impl Driver {
     async fn learn_own_address(&mut self, local: Option<SocketAddr>) {
         let Some(local) = local else { return };
         let ip = local.ip().to_canonical().to_string();
-        if self.config.announced.address.ip.is_empty() && self.myself.address.ip != ip {
-            self.myself.address.ip = ip;
-            self.feed(Input::OwnRecord(self.myself.clone())).await;
+        if self.config.announced.address.ip.is_empty() && self.cluster.myself().address.ip != ip {
+            let mut myself = self.cluster.myself().clone();
+            myself.address.ip = ip;
+            self.feed(Input::OwnRecord(myself)).await;
+        }
+    }
+
+    /// Tells the core what the metadata group has decided, if it does not know that yet.
+    async fn catch_up(&mut self) {
+        if self.group_state.has_changed().unwrap_or(false) {
+            self.on_group_state().await;
         }
     }
 
@@ -348,17 +294,22 @@ impl Driver {
         self.status.set_voting(voting.clone());
         // A node that joins a cluster knows nothing until the new cluster sends it the registry.
         if registry.is_founded() {
+            let cluster = registry.cluster;
             self.follow_registry(&registry);
+            // Whether this node may lead depends on them.
+            self.feed_positions().await;
             self.feed(Input::Registry(as_the_core_sees(registry))).await;
+            if self.group.cluster() != Some(cluster) {
+                return; // It has left that cluster because of this registry.
+            }
             self.feed(Input::Voting(voting)).await;
             self.feed(Input::Leader(leader)).await;
             self.feed(Input::CanVote(self.can_vote())).await;
-            self.finish_leave_requests();
         }
     }
 
     fn follow_registry(&mut self, registry: &Registry) {
-        if !registry.is_founded() || self.is_copy {
+        if !registry.is_founded() || self.cluster.is_copy() {
             return;
         }
         self.book.follow(registry);
@@ -376,100 +327,65 @@ impl Driver {
         }
     }
 
-    async fn on_done(&mut self, done: Done) {
+    async fn on_done(&mut self, done: RoleDone) {
         match done {
-            Done::Settled => self.feed_positions().await,
-            Done::Paused { epoch, end } => self.feed(Input::WritesPaused { epoch, end }).await,
+            RoleDone::Settled => self.feed_positions().await,
+            RoleDone::Paused { epoch, end } => self.feed(Input::WritesPaused { epoch, end }).await,
         }
     }
 
     async fn on_task_result(&mut self, result: TaskResult) {
         match result {
-            TaskResult::Proposed(answer, result) => {
-                // So that the client finds the change already in force when it gets its answer.
-                self.on_group_state().await;
-                answer.send(result).ok();
-            }
-            TaskResult::InSync(failure) => {
-                self.is_changing_in_sync = false;
-                self.on_group_state().await;
-                if let Some(failure) = failure {
-                    tracing::debug!(%failure, "the in-sync set was not changed");
-                }
-            }
-            TaskResult::NotReleased { failure, answer } => {
-                self.is_resetting = false;
-                // If the task that carries out orders has ended, the slots stay closed.
-                self.stream.orders.send(Order::Reopen).ok();
-                answer.send(Err(failure)).ok();
+            TaskResult::Done(job, done) => {
+                // So that a client finds its change in force when it gets its answer.
+                self.catch_up().await;
+                self.feed(Input::Done(job, done)).await;
             }
             TaskResult::LookedUp(wanted, found) => self.on_looked_up(&wanted, found),
-            TaskResult::NotJoined => self.feed(Input::JoinFailed).await,
-            TaskResult::Forgotten(cluster, is_so) => {
-                self.is_asking_whether_forgotten = false;
-                if is_so && !self.is_resetting && self.group.cluster() == cluster {
-                    tracing::warn!("this node was forgotten by its cluster while it was away");
-                    self.refound_after_removal().await;
-                }
-            }
-            TaskResult::Released { hard, answer } => {
-                let result = self.reset_to_empty(hard).await;
-                self.is_resetting = false;
-                let result = result.map_err(|error| RequestFailure::Refused(format!("ERR {error}")));
-                answer.send(result.map(|()| Outcome::Done)).ok();
-            }
         }
-    }
-
-    /// Proposes a change for a client, which gets the result.
-    fn propose_for_client(&self, change: Change, answer: Answer) {
-        self.propose(change, move |result| TaskResult::Proposed(answer, result));
-    }
-
-    fn propose(
-        &self,
-        change: Change,
-        to_task_result: impl FnOnce(Result<Outcome, RequestFailure>) -> TaskResult + Send + 'static,
-    ) {
-        let (group, result_sender) = (self.group.clone(), self.result_sender.clone());
-        platform::spawn(async move {
-            let result = group.propose(change).await.map_err(RequestFailure::from);
-            result_sender.send(to_task_result(result)).ok();
-        });
     }
 
     // ---- outputs ----
 
+    /// Gives the core an input, and then the results of those orders that are carried out at once.
     async fn feed(&mut self, input: Input) {
-        self.step(input).await;
+        let mut results = VecDeque::new();
+        let mut next = Some(input);
+        while let Some(input) = next {
+            self.step(input, &mut results).await;
+            next = results.pop_front();
+        }
     }
 
-    /// Does one step of the core and carries out its outputs. Returns the core's answer to the input, if it
-    /// has one.
-    async fn step(&mut self, input: Input) -> Option<Result<(), holdfast_cluster::Refusal>> {
+    async fn step(&mut self, input: Input, results: &mut VecDeque<Input>) {
         let out = self.cluster.step(platform::now_ms(), input);
         let Outputs {
             view,
             events,
+            orders,
             propose,
             reconnect,
             found,
             send,
-            answer,
+            answers,
             lease_until_ms,
             is_cut_off,
             wake_at_ms,
         } = out;
         self.group.set_cut_off(is_cut_off);
         self.next_tick_ms = self.next_tick_ms.min(wake_at_ms);
-        // Its successor serves as soon as the cluster has removed this node, without waiting for the lease to
-        // run out.
-        self.status.set_lease_until(if self.is_resetting { 0 } else { lease_until_ms });
+        self.status.set_lease_until(lease_until_ms);
         if let Some(view) = view {
             self.publish(view);
         }
         for event in events {
-            self.on_event(event).await;
+            match event.is_warning() {
+                true => tracing::warn!("{event}"),
+                false => tracing::info!("{event}"),
+            }
+        }
+        for order in orders {
+            results.extend(self.carry_out(order).await);
         }
         for change in propose {
             self.propose_for_core(change);
@@ -487,11 +403,6 @@ impl Driver {
             }
         }
         for holdfast_cluster::Send { to, message } in send {
-            let asks_to_join = matches!(&message.body, Body::Meet(request) if request.may_join);
-            if asks_to_join && !self.may_ask_to_join().await {
-                // The core repeats it.
-                continue;
-            }
             match to {
                 Destination::Node(node) => {
                     if let Some(address) = self.book.bus_of(node) {
@@ -504,7 +415,9 @@ impl Driver {
                 },
             }
         }
-        answer
+        for (ticket, answer) in answers {
+            self.askers.answer(ticket, answer);
+        }
     }
 
     fn publish(&self, view: Arc<View>) {
@@ -523,62 +436,6 @@ impl Driver {
                 tracing::debug!(?change, %error, "a change that this node proposed was not made");
             }
         });
-    }
-
-    async fn on_event(&mut self, event: Event) {
-        match &event {
-            Event::Failed { .. }
-            | Event::UncleanPromotion { .. }
-            | Event::LeaseExpired
-            | Event::CannotWriteLog { .. }
-            | Event::MeetFailed { .. }
-            | Event::HandoverFailed { .. }
-            | Event::Serving(Some(_)) => {
-                tracing::warn!("{event}");
-            }
-            _ => tracing::info!("{event}"),
-        }
-        let order = match event {
-            Event::Role { shard, epoch, role: Role::Master } if !self.may_lead(shard, epoch) => return,
-            Event::Role { shard, epoch, role } => Order::Role { shard, epoch, role },
-            Event::Fence { shard, epoch } => Order::Fence { shard, epoch },
-            Event::PauseWrites { epoch, .. } => Order::Pause { epoch },
-            Event::ResumeWrites { .. } => Order::Resume,
-            Event::Met { target } => return self.answer_meet(&target, Ok(Outcome::Done)),
-            Event::MeetFailed { target, refusal } => {
-                let why = match refusal {
-                    Some(refusal) => refusal.to_string(),
-                    None => format!(
-                        "ERR {}:{} does not answer: is a node running there, can its bus port be reached from here, and has it the same \
-                         cluster-secret? The log of both nodes says more. If CLUSTER NODES lists it all the same, it announces an address \
-                         at which it cannot be reached: mend cluster-announce-ip there",
-                        target.ip, target.bus_port
-                    ),
-                };
-                return self.answer_meet(&target, Err(RequestFailure::Refused(why)));
-            }
-            Event::MigrateReplica { to } => {
-                let change =
-                    Change::Replicate { node: self.me.identity().node, master: to, node_is_empty: true };
-                // The outcome shows in the registry. The core repeats the event if it is still needed.
-                let (answer, _) = oneshot::channel();
-                return match self.must_ask_master_to_leave() {
-                    true => self.leave_in_sync_set_first(AfterLeaving::Propose(change), answer),
-                    false => self.propose_for_client(change, answer),
-                };
-            }
-            Event::MoveSlots { slots, to } => {
-                // The core sees in the registry whether they have moved.
-                let (answer, _) = oneshot::channel();
-                return self.move_slots((new_move_name(), slots, to), false, answer);
-            }
-            Event::Join { cluster, seeds } => return self.join(cluster, &seeds).await,
-            Event::Removed if !self.is_resetting => return self.refound_after_removal().await,
-            _ => return,
-        };
-        if self.stream.orders.send(order).is_err() {
-            tracing::error!("the task that carries out the cluster's decisions has ended");
-        }
     }
 }
 

@@ -3,10 +3,10 @@
 
 /// How a node takes part in its cluster, what its bus calls in its server, and why the bus does not start.
 pub mod config;
-/// Requests that wait until this replica is out of the in-sync set.
-mod leave_requests;
 /// FORMAT: what a voter remembers of the logs of masters that are alone in sync.
 mod remembered_logs;
+/// What serves the bus besides gossip and the metadata group: messages, commands and moving slots.
+mod services;
 /// Feeds the cluster core with events and carries out what it decides.
 mod driver;
 

@@ -1,4 +1,4 @@
-//! Why a node has no part in the metadata group, and why a change was not made.
+//! Why a node has no part in the metadata group.
 
 use super::log_store::LogStoreError;
 
@@ -14,23 +14,6 @@ pub enum GroupError {
     /// Raft did not start, or failed.
     #[error("the metadata group: {0}")]
     Raft(String),
-}
-
-/// Why a change was not made, as far as this node knows. Displays as the text of the error reply.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ProposalError {
-    /// The registry refuses it, for this reason.
-    #[error("{0}")]
-    Refused(String),
-    /// There was no leader in time. The change was not proposed.
-    #[error("CLUSTERDOWN The metadata group has no leader")]
-    NoLeader,
-    /// Raft has stopped on this node. The change was not proposed.
-    #[error("CLUSTERDOWN The metadata group has stopped on this node: {0}")]
-    Stopped(String),
-    /// It may have been made, or may still be.
-    #[error("CLUSTERDOWN The outcome is not known: {0}")]
-    OutcomeUnknown(String),
 }
 
 impl GroupError {

@@ -4,12 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_cluster::{Change, Header, NodeRecord, Outcome};
+use holdfast_cluster::{Change, Header, NodeRecord, Outcome, ProposalError};
 use holdfast_ids::{BootId, ClusterId, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::error::{GroupError, ProposalError};
+use super::error::GroupError;
 use super::forgotten;
 use super::log_store::{Group, LogStore};
 use super::publisher::GroupState;

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::net::SocketAddr;
 
-use holdfast_cluster::{Change, NodeAddress, NodeRecord, Outcome, Registry};
+use holdfast_cluster::{Change, NodeAddress, NodeRecord, Outcome, ProposalError, Registry};
 use holdfast_ids::{BootId, ClusterId, Epoch, Incarnation, NodeId, ShardId, Zone};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::settings::Settings;
-use super::{GroupState, MetadataGroup, ProposalError};
+use super::{GroupState, MetadataGroup};
 use crate::links::address_book::AddressBook;
 use crate::links::{ConnectionEvent, Links};
 use crate::platform::{self, TcpListener};

@@ -43,7 +43,7 @@ pub mod answers;
 /// This node's part in the group: the interface of this module.
 pub mod group;
 
-pub use error::{GroupError, ProposalError};
+pub use error::GroupError;
 pub use group::MetadataGroup;
 pub use publisher::GroupState;
 

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use holdfast_cluster::{Change, Outcome};
+use holdfast_cluster::{Change, Outcome, ProposalError};
 use holdfast_ids::NodeId;
 
-use super::error::ProposalError;
 use super::network::RequestError;
 use super::publisher::GroupState;
 use super::run::{Run, WriteOutcome};

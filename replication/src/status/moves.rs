@@ -187,3 +187,14 @@ mod tests {
         assert!(moves.add_arrival(one(3, false)), "the next part of a move comes on another connection");
     }
 }
+
+/// Slots that are to move.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MoveRequest {
+    /// The move's name, by which nodes show it.
+    pub name: MoveName,
+    /// The slots, all of one shard.
+    pub slots: Vec<SlotRange>,
+    /// The master that is to get them.
+    pub to: NodeId,
+}

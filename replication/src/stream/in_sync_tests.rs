@@ -55,7 +55,7 @@ impl Node {
 
     async fn closes_for_reset(&self) {
         let (done, are_closed) = tokio::sync::oneshot::channel();
-        self.orders.send(Order::CloseForReset { done }).unwrap();
+        self.orders.send(RoleOrder::CloseForReset { done }).unwrap();
         are_closed.await.unwrap();
     }
 }
@@ -188,7 +188,7 @@ async fn a_replica_that_dropped_its_data_is_untrusted_until_it_has_all_of_them_a
     replica.catches_up_with(&master).await;
     let is_trusted = |replica: &Node| replica.member.positions(platform::now_ms()).trusted;
     wait_until("it has everything", || is_trusted(&replica)).await;
-    replica.run_order(Order::Fence { shard: SHARD, epoch: Epoch(2) }).await;
+    replica.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(2) }).await;
     replica.store.restart_as_empty_member(replica.id, SHARD, Lsn::ZERO, Vec::new()).unwrap();
     // As it is when the master's log is sent from its beginning.
     replica.store.mark_complete().unwrap();
@@ -206,7 +206,7 @@ async fn a_member_that_an_election_fences_syncs_its_log_at_once() {
     for epoch in [1, 3, 5, 7] {
         member.leads(epoch).await;
         member.fill(0..10);
-        member.run_order(Order::Fence { shard: SHARD, epoch: Epoch(epoch + 1) }).await;
+        member.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(epoch + 1) }).await;
         wait_until("its log is synced", || member.durable() == member.end()).await;
     }
     // Without an election the log is synced a second after the last sync.
@@ -235,7 +235,7 @@ async fn writes_held_for_a_handover_count_as_acknowledged() {
     let mut master = master_of(&[2], &[1, 2]).await;
     master.fill(0..10);
     assert!(master.replicas.acknowledged_lsn() < master.end(), "2 has nothing yet");
-    master.run_order(Order::Pause { epoch: Epoch(2) }).await;
+    master.run_order(RoleOrder::Pause { epoch: Epoch(2) }).await;
     assert_eq!(master.replicas.acknowledged_lsn(), master.end());
 }
 
@@ -243,19 +243,19 @@ async fn writes_held_for_a_handover_count_as_acknowledged() {
 async fn a_failed_reset_opens_no_slots_during_a_handover_or_an_election() {
     let mut master = node(1, 1 << 30).await;
     master.leads(1).await;
-    master.run_order(Order::Pause { epoch: Epoch(2) }).await;
+    master.run_order(RoleOrder::Pause { epoch: Epoch(2) }).await;
     let store = master.store.clone();
     let is_open = || store.slots().are_open_to_commands();
-    master.orders.send(Order::Reopen).unwrap();
+    master.orders.send(RoleOrder::Reopen).unwrap();
     platform::sleep_ms(100).await;
     assert!(!is_open(), "another node may lead already");
-    master.orders.send(Order::Resume).unwrap();
+    master.orders.send(RoleOrder::Resume).unwrap();
     wait_until("the handover is over", is_open).await;
     store.slots().close_to_commands();
-    master.orders.send(Order::Reopen).unwrap();
+    master.orders.send(RoleOrder::Reopen).unwrap();
     wait_until("the slots open again", is_open).await;
-    master.run_order(Order::Fence { shard: SHARD, epoch: Epoch(3) }).await;
-    master.orders.send(Order::Reopen).unwrap();
+    master.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(3) }).await;
+    master.orders.send(RoleOrder::Reopen).unwrap();
     platform::sleep_ms(100).await;
     assert!(!is_open(), "an election is under way");
 }
@@ -264,15 +264,15 @@ async fn a_failed_reset_opens_no_slots_during_a_handover_or_an_election() {
 async fn slots_stay_closed_during_a_reset_when_a_handover_ends_and_in_a_new_role() {
     let mut master = node(1, 1 << 30).await;
     master.leads(1).await;
-    master.run_order(Order::Pause { epoch: Epoch(2) }).await;
+    master.run_order(RoleOrder::Pause { epoch: Epoch(2) }).await;
     let store = master.store.clone();
     let is_open = || store.slots().are_open_to_commands();
     master.closes_for_reset().await;
-    master.orders.send(Order::Resume).unwrap();
+    master.orders.send(RoleOrder::Resume).unwrap();
     // Orders are carried out one after the other.
     master.leads(3).await;
     assert!(!is_open(), "the reset would throw away what is written now");
-    master.orders.send(Order::Reopen).unwrap();
+    master.orders.send(RoleOrder::Reopen).unwrap();
     wait_until("the reset has failed", is_open).await;
 }
 
@@ -280,9 +280,9 @@ async fn slots_stay_closed_during_a_reset_when_a_handover_ends_and_in_a_new_role
 async fn a_reset_ends_a_handover_that_was_under_way() {
     let mut master = node(1, 1 << 30).await;
     master.leads(1).await;
-    master.run_order(Order::Pause { epoch: Epoch(2) }).await;
+    master.run_order(RoleOrder::Pause { epoch: Epoch(2) }).await;
     let (done, is_done) = tokio::sync::oneshot::channel();
-    master.orders.send(Order::Reset { node: master.id, shard: SHARD, done }).unwrap();
+    master.orders.send(RoleOrder::Reset { node: master.id, shard: SHARD, done }).unwrap();
     is_done.await.unwrap().unwrap();
     assert!(!master.holds_writes.load(Ordering::Relaxed), "clients would wait for the end of the handover");
     master.leads(1).await;
@@ -290,7 +290,7 @@ async fn a_reset_ends_a_handover_that_was_under_way() {
     let is_open = || store.slots().are_open_to_commands();
     assert!(is_open());
     master.closes_for_reset().await;
-    master.orders.send(Order::Reopen).unwrap();
+    master.orders.send(RoleOrder::Reopen).unwrap();
     wait_until("the second reset has failed", is_open).await;
 }
 
@@ -302,7 +302,7 @@ async fn a_reset_does_not_wait_for_a_checkpoint_that_waits_for_former_members() 
     let checkpoint = tokio::task::spawn_blocking(move || store.checkpoint());
     platform::sleep_ms(100).await;
     let (done, is_done) = tokio::sync::oneshot::channel();
-    master.orders.send(Order::Reset { node: master.id, shard: SHARD, done }).unwrap();
+    master.orders.send(RoleOrder::Reset { node: master.id, shard: SHARD, done }).unwrap();
     let reset = platform::within_ms(5000, is_done).await;
     assert!(matches!(reset, Some(Ok(Ok(())))), "{reset:?}");
     assert!(checkpoint.await.unwrap().is_err(), "its images would be of data that are gone");
@@ -331,7 +331,7 @@ async fn writes_are_acknowledged_while_a_client_of_an_in_sync_replica_reads_for_
 #[tokio::test(flavor = "current_thread")]
 async fn what_a_replica_still_receives_while_it_becomes_master_is_applied_before_it_leads() {
     let (master, mut replica) = master_and_replica().await;
-    replica.run_order(Order::Fence { shard: SHARD, epoch: Epoch(2) }).await;
+    replica.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(2) }).await;
     master.set("key1", "new");
     let (at, mut records) = (replica.end(), Vec::new());
     master.store.log().read_chunk(at, 1 << 20, &mut records).unwrap();
@@ -347,7 +347,7 @@ async fn what_a_replica_still_receives_while_it_becomes_master_is_applied_before
         })
     });
     begins.recv().unwrap();
-    replica.orders.send(Order::Role { shard: SHARD, epoch: Epoch(3), role: Role::Master }).unwrap();
+    replica.orders.send(RoleOrder::Role { shard: SHARD, epoch: Epoch(3), role: Role::Master }).unwrap();
     // By then the follower has ended, and the fence waits for that thread.
     platform::sleep_ms(200).await;
     let mut scratch = Scratch::default();
@@ -370,7 +370,7 @@ async fn a_replica_that_could_not_apply_a_record_leads_with_all_of_its_log() {
     // The slot of the second key loses its data, so that the record does not fit.
     let lose = |slot: &mut Slot| slot.begin_load(SlotSequence::ZERO, Lsn::ZERO);
     replica.store.slots().with(SlotId::of_key(b"key2"), lose);
-    replica.orders.send(Order::Role { shard: SHARD, epoch: Epoch(2), role: Role::Master }).unwrap();
+    replica.orders.send(RoleOrder::Role { shard: SHARD, epoch: Epoch(2), role: Role::Master }).unwrap();
     let is_following = || replica.member.positions(platform::now_ms()).stream_down_ms == 0;
     wait_until("it has stopped following", || !is_following()).await;
     drop(read);

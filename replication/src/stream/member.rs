@@ -141,6 +141,7 @@ impl ShardMember {
             applied_lsn: self.store.applied_lsn(),
             whole: self.store.is_complete(),
             outdated: self.store.directory().identity().outdated,
+            damaged: self.store.is_damaged(),
             trusted: self.is_trusted(),
             stream_down_ms: if down_since_ms == STREAM_IS_UP {
                 0

@@ -211,7 +211,7 @@ async fn a_replaced_master_gives_up_a_damaged_end_of_its_log_that_no_member_has(
     new.follows(&old, 1).await;
     new.catches_up_with(&old).await;
     let same = old.end();
-    new.run_order(Order::Fence { shard: SHARD, epoch: Epoch(2) }).await;
+    new.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(2) }).await;
     old.fill(50..100);
     // So that bad bytes there are damage, and no torn tail.
     old.store.log().sync().unwrap();

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use holdfast_cluster::in_sync::{Ack, Follower, OutOfSyncReason, SetChange, WriteAck};
-use holdfast_cluster::in_sync_keeper::{CommitTerms, InSyncKeeper};
+use holdfast_cluster::in_sync_keeper::{CommitTerms, InSyncChange, InSyncKeeper};
 use holdfast_cluster::shard_register::ShardRegister;
+use holdfast_cluster::steadiness::{Drops, ReplicaFacts};
 use holdfast_ids::{CommitLimit, Lsn, NodeId};
 use holdfast_storage::log::FsyncPolicy;
 use holdfast_storage::store::{NeededByReplicas, Store};
@@ -22,18 +23,6 @@ use crate::status::replication::ReplicaInfo;
 /// What clients are shown of the replicas and the in-sync set.
 mod status;
 
-/// A replica may join the in-sync set when it has been streaming for this time, or longer if it has been
-/// dropped often.
-const STEADY_MS: u64 = 300;
-/// For a replica that comes and goes, the time grows up to sixteen times: each time it goes, writes wait for
-/// `replica-lag-max`.
-const STEADY_DOUBLED_MAX: u32 = 4;
-/// A drop is forgotten when the replica was not dropped again for this time.
-const DROPS_MS: u64 = 60_000;
-/// A replica may join the in-sync set when it acknowledged what it last owed within this share of
-/// `replica-lag-max`. It is three quarters, because a replica with `appendfsync everysec` takes a second when
-/// the master waits for its disk.
-const ACK_SHARE_OF_LAG_MAX: (u64, u64) = (3, 4);
 /// A replica that announced that it leaves counts as leaving for this time.
 const LEAVES_MS: u64 = 10_000;
 
@@ -100,14 +89,6 @@ impl Replica {
         now_ms < self.leaves_until_ms
     }
 
-    /// Whether it acknowledged what it last owed in time. (A replica that has been behind since before this
-    /// master's epoch has not. What this node knows of earlier epochs keeps it out of the set as well, so the
-    /// sabotage switches off both.)
-    fn acks_within(&self, lag_max_ms: u64) -> bool {
-        let is_in_time = |ms| ms * ACK_SHARE_OF_LAG_MAX.1 <= lag_max_ms * ACK_SHARE_OF_LAG_MAX.0;
-        self.last_ack_took_ms.is_some_and(is_in_time) || sabotage::is_on(Switch::EarlierEpochsForgotten)
-    }
-
     fn acked(&self) -> Ack {
         Ack { written_lsn: self.progress.written, durable_lsn: self.progress.durable }
     }
@@ -122,19 +103,6 @@ pub enum ReplicationRole {
     Replica,
     /// This node is their master, with this id.
     Master(NodeId),
-}
-
-/// A change of the in-sync set that the metadata group is to be asked for.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct InSyncChange {
-    /// The `write-ack` that the register is to have. `None`: the change is about the set.
-    pub write_ack: Option<WriteAck>,
-    /// The in-sync set as this node knows it.
-    pub from: BTreeSet<NodeId>,
-    /// The wanted set. It is the same as `from` if the change only makes older proposals void.
-    pub to: BTreeSet<NodeId>,
-    /// The generation of the shard's register as this node knows it.
-    pub generation: u64,
 }
 
 struct State {
@@ -153,37 +121,10 @@ struct State {
     leaving: BTreeMap<NodeId, OutOfSyncReason>,
     /// Replicas that were dropped since this node became master, why, and when (wall clock, ms).
     absent: BTreeMap<NodeId, (OutOfSyncReason, u64)>,
-    /// How often replicas were dropped in a row, not counting those that left by themselves, and when last.
-    drops: BTreeMap<NodeId, (u32, u64)>,
+    drops: Drops,
     next_connection: u64,
     /// The LSN from which each move of slots needs the log, by the move's number.
     moves_need: BTreeMap<u64, Lsn>,
-}
-
-impl State {
-    fn note_drop(&mut self, node: NodeId) {
-        let now_ms = platform::now_ms();
-        self.drops.retain(|_, (_, last_ms)| now_ms.saturating_sub(*last_ms) < DROPS_MS);
-        let (count, last_ms) = self.drops.entry(node).or_default();
-        (*count, *last_ms) = (*count + 1, now_ms);
-    }
-
-    /// How long the replica has to stream before it may join the in-sync set.
-    fn steady_ms(&self, node: NodeId) -> u64 {
-        let drops = self.drops.get(&node).map_or(0, |(count, _)| *count);
-        STEADY_MS << drops.saturating_sub(2).min(STEADY_DOUBLED_MAX)
-    }
-
-    /// The change as the metadata group is to be asked for it.
-    fn in_sync_change(&self, change: SetChange) -> InSyncChange {
-        let (from, generation) = (self.keeper.in_sync.clone(), self.keeper.generation);
-        let (to, write_ack) = match change {
-            SetChange::Shrink(to) | SetChange::Grow(to) => (to, None),
-            SetChange::Confirm => (from.clone(), None),
-            SetChange::WriteAck(write_ack) => (from.clone(), Some(write_ack)),
-        };
-        InSyncChange { write_ack, from, to, generation }
-    }
 }
 
 /// While this exists, the log is kept for a move of slots.
@@ -217,7 +158,7 @@ impl Replicas {
             keeper: InSyncKeeper::default(),
             leaving: BTreeMap::new(),
             absent: BTreeMap::new(),
-            drops: BTreeMap::new(),
+            drops: Drops::default(),
             next_connection: 0,
             moves_need: BTreeMap::new(),
         };
@@ -317,36 +258,13 @@ impl Replicas {
         }
         if state.write_ack == WriteAck::Local {
             let change = state.keeper.plan_local()?;
-            return Some(state.in_sync_change(change));
+            return Some(state.keeper.proposal(change));
         }
         self.update(&mut state);
-        let now_ms = platform::now_ms();
-        let is_durable = self.is_durable();
-        let followers: Vec<Follower> = state
-            .members
-            .iter()
-            .filter_map(|node| Some((*node, state.replicas.get(node)?)))
-            .map(|(node, replica)| Follower {
-                node,
-                lag_ms: match replica.unacked {
-                    _ if replica.is_leaving(now_ms) => u64::MAX,
-                    _ if replica.stage == Stage::Away
-                        && now_ms.saturating_sub(replica.since_ms) > away_ms_max =>
-                    {
-                        u64::MAX
-                    }
-                    Some((_, since_ms)) => now_ms.saturating_sub(since_ms),
-                    None => 0,
-                },
-                // A replica that cannot be promoted would not make the data safer.
-                is_steady: replica.stage == Stage::Streaming
-                    && replica.completes_copy_at.is_none()
-                    && self.status.may_be_promoted(node)
-                    && now_ms.saturating_sub(replica.since_ms) >= state.steady_ms(node)
-                    && replica.acks_within(lag_max_ms),
-                acked_lsn: acked_lsn(replica, is_durable),
-            })
-            .collect();
+        let facts =
+            state.members.iter().filter_map(|node| Some(self.facts(*node, state.replicas.get(node)?)));
+        let followers: Vec<Follower> =
+            facts.map(|facts| state.drops.judge(&facts, lag_max_ms, away_ms_max)).collect();
         let positions = self.store.log().positions();
         state.keeper.note_acknowledged(positions.committed_lsn());
         let change = state.keeper.plan(&followers, lag_max_ms);
@@ -354,7 +272,7 @@ impl Replicas {
         // until now is known.
         self.update(&mut state);
         let may_ask = |change: &SetChange| state.keeper.may_ask(change, &followers, positions.durable_lsn());
-        let wanted = state.in_sync_change(change.filter(may_ask)?);
+        let wanted = state.keeper.proposal(change.filter(may_ask)?);
         let InSyncChange { from, to, generation, .. } = &wanted;
         if to.len() < from.len() {
             let why =
@@ -365,7 +283,27 @@ impl Replicas {
                 self.update(&mut state);
             }
         }
-        Some(wanted)
+        Some(InSyncChange { why_dropped: state.leaving.clone(), ..wanted })
+    }
+
+    fn facts(&self, node: NodeId, replica: &Replica) -> ReplicaFacts {
+        let now_ms = platform::now_ms();
+        let stage_ms = now_ms.saturating_sub(replica.since_ms);
+        let is_streaming = replica.stage == Stage::Streaming && replica.completes_copy_at.is_none();
+        // A replica that has been behind since before this master's epoch has acknowledged nothing in time.
+        // That keeps it out of the set as well as what this node knows of earlier epochs, so both are
+        // switched off.
+        let is_forgotten = sabotage::is_on(Switch::EarlierEpochsForgotten);
+        ReplicaFacts {
+            node,
+            is_leaving: replica.is_leaving(now_ms),
+            away_ms: (replica.stage == Stage::Away).then_some(stage_ms),
+            streaming_ms: is_streaming.then_some(stage_ms),
+            owes_ms: replica.unacked.map_or(0, |(_, since_ms)| now_ms.saturating_sub(since_ms)),
+            last_ack_took_ms: if is_forgotten { Some(0) } else { replica.last_ack_took_ms },
+            may_be_promoted: self.status.may_be_promoted(node),
+            acked_lsn: acked_lsn(replica, self.is_durable()),
+        }
     }
 
     /// Notes that a replica is connected and continues at `written`. Returns the connection's number.

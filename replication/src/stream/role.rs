@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use holdfast_cluster::events::Role;
+use holdfast_cluster::orders::Role;
 use holdfast_ids::{Epoch, LogPoint, Lsn, NodeId, ShardId};
 use holdfast_storage::log::{AppendError, FsyncPolicy};
 use holdfast_storage::store::{RebuildError, StoreError};
@@ -17,9 +17,9 @@ use super::sender::Mastership;
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 
-/// An order of the cluster core. [`holdfast_cluster::Event`] explains what each means.
+/// What the driver passes on of an order of the cluster core. [`holdfast_cluster::Order`] explains each.
 #[derive(Debug)]
-pub enum Order {
+pub enum RoleOrder {
     /// An election is under way: accept nothing of older epochs.
     Fence {
         /// The shard.
@@ -43,14 +43,14 @@ pub enum Order {
     },
     /// The handover is over: let writes go on.
     Resume,
-    /// Close the slots for a CLUSTER RESET. They stay closed until [`Self::Reset`] or [`Self::Reopen`],
-    /// whatever is ordered in between: the reset would throw away what is written meanwhile.
-    CloseForReset {
+    /// Close the slots until [`Self::Reset`] or [`Self::Reopen`], whatever is ordered in between: this node
+    /// is about to give up its data.
+    CloseSlots {
         /// Notified when they are closed.
         done: oneshot::Sender<()>,
     },
-    /// The CLUSTER RESET has failed. If this node leads, its slots open again, but not during a handover or
-    /// an election.
+    /// This node keeps its data after all. If this node leads, its slots open again, but not during a
+    /// handover or an election.
     Reopen,
     /// Start again with no data (CLUSTER RESET).
     Reset {
@@ -70,7 +70,7 @@ pub enum Order {
 
 /// Reports that an order was carried out.
 #[derive(Debug)]
-pub enum Done {
+pub enum RoleDone {
     /// Writes are held, and the log ends here.
     Paused {
         /// The handover's epoch.
@@ -117,18 +117,18 @@ pub struct RoleKeeper {
     last_handover: Option<(Epoch, LogPoint)>,
     /// A CLUSTER RESET is under way: the slots stay closed.
     is_resetting: bool,
-    done: mpsc::UnboundedSender<Done>,
+    done: mpsc::UnboundedSender<RoleDone>,
 }
 
 impl RoleKeeper {
-    /// Starts the task, which runs until it gets [`Order::Stop`]. No command may change slots before this
+    /// Starts the task, which runs until it gets [`RoleOrder::Stop`]. No command may change slots before this
     /// node is master.
     pub fn start(
         context: Arc<FollowerContext>,
         replicas: Arc<Replicas>,
         mastership: watch::Sender<Option<Mastership>>,
         hold_writes: HoldWrites,
-    ) -> (mpsc::UnboundedSender<Order>, mpsc::UnboundedReceiver<Done>) {
+    ) -> (mpsc::UnboundedSender<RoleOrder>, mpsc::UnboundedReceiver<RoleDone>) {
         let (orders, ordered) = mpsc::unbounded_channel();
         let (done, dones) = mpsc::unbounded_channel();
         context.member.store.slots().close_to_commands();
@@ -147,10 +147,10 @@ impl RoleKeeper {
         (orders, dones)
     }
 
-    async fn run(mut self, mut orders: mpsc::UnboundedReceiver<Order>) {
+    async fn run(mut self, mut orders: mpsc::UnboundedReceiver<RoleOrder>) {
         while let Some(order) = self.next_order(&mut orders).await {
             let what = format!("{order:?}");
-            if let Order::Stop { done } = order {
+            if let RoleOrder::Stop { done } = order {
                 self.leave_role().await;
                 // The task that asked may have given up waiting.
                 done.send(()).ok();
@@ -170,16 +170,16 @@ impl RoleKeeper {
 
     /// The next order. If the last role could not be taken and no other order arrives, that role is ordered
     /// again.
-    async fn next_order(&self, orders: &mut mpsc::UnboundedReceiver<Order>) -> Option<Order> {
+    async fn next_order(&self, orders: &mut mpsc::UnboundedReceiver<RoleOrder>) -> Option<RoleOrder> {
         let Some((shard, epoch, role)) = self.pending_role else { return orders.recv().await };
-        let again = Order::Role { shard, epoch, role };
+        let again = RoleOrder::Role { shard, epoch, role };
         platform::within_ms(ROLE_AGAIN_MS, orders.recv()).await.unwrap_or(Some(again))
     }
 
-    async fn carry_out(&mut self, order: Order) -> Result<(), RoleError> {
+    async fn carry_out(&mut self, order: RoleOrder) -> Result<(), RoleError> {
         match order {
-            Order::Fence { shard, epoch } => self.fence(shard, epoch).await,
-            Order::Role { shard, epoch, role: Role::Master } => {
+            RoleOrder::Fence { shard, epoch } => self.fence(shard, epoch).await,
+            RoleOrder::Role { shard, epoch, role: Role::Master } => {
                 let result = self.lead(shard, epoch).await;
                 // The cluster has decided and takes this node for the master, so it does not repeat the
                 // order.
@@ -187,11 +187,11 @@ impl RoleKeeper {
                 self.pending_role = is_full.then_some((shard, epoch, Role::Master));
                 result
             }
-            Order::Role { shard, epoch, role: Role::Replica { master } } => {
+            RoleOrder::Role { shard, epoch, role: Role::Replica { master } } => {
                 self.follow(FollowTarget { master, shard, epoch }).await
             }
-            Order::Pause { epoch } => self.pause(epoch).await,
-            Order::Resume => {
+            RoleOrder::Pause { epoch } => self.pause(epoch).await,
+            RoleOrder::Resume => {
                 self.last_handover = None;
                 if self.mastership.borrow().is_some() {
                     self.open_slots();
@@ -199,7 +199,7 @@ impl RoleKeeper {
                 (self.hold_writes)(false);
                 Ok(())
             }
-            Order::CloseForReset { done } => {
+            RoleOrder::CloseSlots { done } => {
                 self.is_resetting = true;
                 self.run_blocking(|member| {
                     member.store.slots().close_to_commands();
@@ -210,7 +210,7 @@ impl RoleKeeper {
                 done.send(()).ok();
                 Ok(())
             }
-            Order::Reopen => {
+            RoleOrder::Reopen => {
                 self.is_resetting = false;
                 // During a handover or an election the successor may lead already.
                 let fence = self.context.member.fence();
@@ -220,7 +220,7 @@ impl RoleKeeper {
                 }
                 Ok(())
             }
-            Order::Reset { node, shard, done } => {
+            RoleOrder::Reset { node, shard, done } => {
                 (self.pending_role, self.is_resetting) = (None, false);
                 self.leave_role().await;
                 // A checkpoint that waits for the members of the former shard ends now. Else it would keep
@@ -233,7 +233,7 @@ impl RoleKeeper {
                 done.send(result).ok();
                 Ok(())
             }
-            Order::Stop { .. } => Ok(()),
+            RoleOrder::Stop { .. } => Ok(()),
         }
     }
 
@@ -254,7 +254,7 @@ impl RoleKeeper {
     }
 
     fn report_settled(&self) {
-        self.done.send(Done::Settled).ok();
+        self.done.send(RoleDone::Settled).ok();
     }
 
     async fn leave_role(&mut self) {
@@ -397,7 +397,7 @@ impl RoleKeeper {
             .await?;
         self.replicas.count_as_acknowledged(end.lsn);
         self.last_handover = Some((epoch, end));
-        self.done.send(Done::Paused { epoch, end }).ok();
+        self.done.send(RoleDone::Paused { epoch, end }).ok();
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, watch};
 use super::follower::FollowerContext;
 use super::member::ShardMember;
 use super::replicas::Replicas;
-use super::role::{Done, HoldWrites, Order, RoleKeeper};
+use super::role::{HoldWrites, RoleDone, RoleKeeper, RoleOrder};
 use super::sender::{Mastership, Sender};
 use crate::links::SharedIdentity;
 use crate::links::address_book::AddressBook;
@@ -46,7 +46,7 @@ pub struct ShardStream {
     /// The shard that this node leads.
     pub mastership: watch::Receiver<Option<Mastership>>,
     /// Orders for the task that makes this node master or replica.
-    pub orders: mpsc::UnboundedSender<Order>,
+    pub orders: mpsc::UnboundedSender<RoleOrder>,
 }
 
 impl ShardStream {
@@ -57,7 +57,7 @@ impl ShardStream {
         store: Arc<Store>,
         config: StreamConfig,
         hold_writes: HoldWrites,
-    ) -> (Self, mpsc::UnboundedReceiver<Done>) {
+    ) -> (Self, mpsc::UnboundedReceiver<RoleDone>) {
         let StreamConfig { me, book, status, timeout_ms, disk_patience_ms, data_port } = config;
         let member = ShardMember::new(store.clone(), platform::now_ms(), disk_patience_ms);
         let replicas = Replicas::new(store.clone(), status.clone(), book.clone());

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use holdfast_cluster::WriteAck;
 use holdfast_cluster::change::{NodeAddress, NodeRecord};
-use holdfast_cluster::events::Role;
+use holdfast_cluster::orders::Role;
 use holdfast_cluster::registry::Registry;
 use holdfast_cluster::shard_register::ShardRegister;
 use holdfast_cluster::view::View;
@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 
 use super::member::ShardMember;
 use super::replicas::{ReplicaProgress, Replicas, ReplicationRole};
-use super::role::{Done, Order};
+use super::role::{RoleDone, RoleOrder};
 use super::shard_stream::{ShardStream, StreamConfig};
 use crate::links::address_book::AddressBook;
 use crate::links::connect::{BusConnection, connect};
@@ -64,8 +64,8 @@ struct Node {
     book: AddressBook,
     replicas: Arc<Replicas>,
     byte_source: Arc<LogByteSource>,
-    orders: mpsc::UnboundedSender<Order>,
-    done: mpsc::UnboundedReceiver<Done>,
+    orders: mpsc::UnboundedSender<RoleOrder>,
+    done: mpsc::UnboundedReceiver<RoleDone>,
     /// Clients' writes are held for a handover.
     holds_writes: Arc<AtomicBool>,
     _links: Links,
@@ -125,20 +125,20 @@ async fn node(number: u8, retain_bytes: u64) -> Node {
 }
 
 impl Node {
-    async fn run_order(&mut self, order: Order) {
+    async fn run_order(&mut self, order: RoleOrder) {
         self.orders.send(order).unwrap();
         platform::within_ms(5000, self.done.recv()).await.expect("the order is carried out").unwrap();
     }
 
     async fn leads(&mut self, epoch: u64) {
-        self.run_order(Order::Role { shard: SHARD, epoch: Epoch(epoch), role: Role::Master }).await;
+        self.run_order(RoleOrder::Role { shard: SHARD, epoch: Epoch(epoch), role: Role::Master }).await;
     }
 
     async fn follows(&mut self, master: &Node, epoch: u64) {
         self.book.learn([&master.record, &self.record]);
         master.book.learn([&master.record, &self.record]);
         let role = Role::Replica { master: master.id };
-        self.run_order(Order::Role { shard: SHARD, epoch: Epoch(epoch), role }).await;
+        self.run_order(RoleOrder::Role { shard: SHARD, epoch: Epoch(epoch), role }).await;
     }
 
     fn set(&self, key: &str, value: &str) {
@@ -254,7 +254,7 @@ async fn a_replica_that_was_away_shortly_gets_only_the_missing_part_of_the_log()
     replica.follows(&master, 1).await;
     replica.catches_up_with(&master).await;
     let first = replica.store.log().first_lsn();
-    replica.run_order(Order::Fence { shard: SHARD, epoch: Epoch(2) }).await;
+    replica.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(2) }).await;
     master.fill(100..2000);
     master.store.checkpoint().unwrap();
     replica.follows(&master, 2).await;
@@ -339,7 +339,7 @@ async fn a_fenced_replica_and_a_master_of_an_older_epoch_refuse_each_other() {
     master.fill(0..10);
     replica.follows(&master, 1).await;
     replica.catches_up_with(&master).await;
-    replica.run_order(Order::Fence { shard: SHARD, epoch: Epoch(2) }).await;
+    replica.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(2) }).await;
     let end = replica.end();
     master.fill(10..20);
     platform::sleep_ms(300).await;

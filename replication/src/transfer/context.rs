@@ -88,7 +88,7 @@ impl MoveContext {
 
     /// Proposes a change to the metadata group. Returns when this node's commands are routed by it.
     pub async fn propose(&self, change: Change) -> Result<Outcome, RequestFailure> {
-        self.requests.send(Request::Propose(change)).await
+        self.requests.send(Request::Core(holdfast_cluster::Ask::Change(change))).await
     }
 
     /// Whether the metadata group decides within this time what this node proposes. It does not while it has

@@ -18,6 +18,7 @@ use crate::links::peer_error::{PeerError, SilenceLimit, next_body};
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 use crate::requests::{Request, RequestFailure};
+use crate::status::moves::MoveRequest;
 use crate::status::moves::{MoveName, MoveStage, SlotMove};
 use crate::stream::sender::Mastership;
 use crate::wire::slot_transfer::Message;
@@ -138,7 +139,7 @@ async fn move_for_node(
     (slots, to): (Vec<SlotRange>, NodeId),
     writer: &mut BusWriter,
 ) -> Result<(), TargetError> {
-    let request = Request::MoveSlots { name, slots, to, is_waited_for: true };
+    let request = Request::MoveSlots { request: MoveRequest { name, slots, to }, is_waited_for: true };
     let mut answer = pin!(context.requests.send(request));
     let answer = loop {
         match platform::within_ms(context.node_timeout_ms / 4, answer.as_mut()).await {

@@ -37,6 +37,8 @@ struct LogReportDef {
     applied_lsn: Lsn,
     whole: bool,
     outdated: bool,
+    #[serde(skip)]
+    damaged: bool,
     trusted: bool,
     stream_down_ms: u64,
     can_write: bool,
@@ -222,6 +224,7 @@ mod tests {
                 applied_lsn: Lsn(11),
                 whole: true,
                 outdated: false,
+                damaged: false,
                 trusted: true,
                 stream_down_ms: 12,
                 can_write: false,

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use holdfast_ids::{Epoch, NodeId, ShardId};
 
 use crate::change::Change;
+use crate::cluster::departures::Goal;
 use crate::cluster::{Cluster, detector};
 use crate::events::Event;
 use crate::in_sync::WriteAck;
@@ -15,6 +16,7 @@ use crate::interface::{Destination, Outputs};
 use crate::lease::VoterChange;
 use crate::message::{Body, Header, LogReport};
 use crate::node_table::Peer;
+use crate::orders::Order;
 use crate::promotion::{Decision, Election, MemberState, Rules};
 use crate::rebalance::Rebalance;
 use crate::replica_migration::new_master_for;
@@ -102,6 +104,7 @@ impl Cluster {
         });
         if let Some(to) = self.replica_migration.step(to, now_ms) {
             out.events.push(Event::MigrateReplica { to });
+            self.depart(now_ms, Goal::Replicate { master: to, node_is_empty: true }, None, out);
         }
     }
 
@@ -125,7 +128,7 @@ impl Cluster {
         if let Some((slots, shard)) = next
             && let Some(register) = self.registry.shards.get(&shard)
         {
-            out.events.push(Event::MoveSlots { slots, to: register.master });
+            out.orders.push(Order::MoveSlots { slots, to: register.master });
         }
     }
 
@@ -311,7 +314,7 @@ impl Cluster {
     }
 
     /// The voters as they should be, as far as this node knows.
-    pub fn desired_voters(&self, now_ms: u64) -> BTreeSet<NodeId> {
+    pub(super) fn desired_voters(&self, now_ms: u64) -> BTreeSet<NodeId> {
         // Voters ping every node at least this often.
         let lately_ms = VOTERS_EVERY_MS + 8 * self.registry.nodes.len() as u64;
         let is_heard = |id| self.table.get(id).is_none_or(|peer| peer.heard_within(now_ms, lately_ms));

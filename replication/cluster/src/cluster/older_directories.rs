@@ -10,6 +10,7 @@ use holdfast_ids::{LogPoint, NodeId};
 use crate::change::Change;
 use crate::cluster::{Cluster, detector};
 use crate::interface::Outputs;
+use crate::may_begin::is_elected;
 use crate::message::{Header, SyncedLog};
 use crate::view::Health;
 
@@ -66,8 +67,11 @@ impl Cluster {
         let (Some((shard, register)), Some(mine)) = (registry.shard_of(self.me), self.positions) else {
             return true;
         };
-        let is_elected = mine.fence == register.epoch && mine.written.epoch < register.epoch;
-        if is_elected || mine.shard != shard || self.reported_role.is_some() || !self.settings.compares_logs {
+        if is_elected(register, &mine)
+            || mine.shard != shard
+            || self.reported_role.is_some()
+            || !self.settings.compares_logs
+        {
             return true;
         }
         let log_of = |node: &NodeId| {

@@ -11,6 +11,7 @@ use crate::interface::{Destination, Outputs};
 use crate::join::{Target, Verdict, seeds};
 use crate::message::{Body, Header, JoinRequest, Message, NodeReport};
 use crate::node_table::Peer;
+use crate::orders::Order;
 use holdfast_ids::NodeId;
 
 impl Cluster {
@@ -39,7 +40,7 @@ impl Cluster {
                         self.joining.note_unknown_member(token);
                     }
                 } else if self.joining.on_welcome(now_ms, header.cluster, &seeds, token, self.may_join()) {
-                    out.events.push(Event::Join { cluster: header.cluster, seeds });
+                    out.orders.push(Order::Join { cluster: header.cluster, seeds });
                 }
                 return;
             }

@@ -4,12 +4,14 @@
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 
-use crate::change::Refusal;
+use crate::change::{Change, Refusal};
 use crate::cluster::{Cluster, detector};
-use crate::events::{Event, Role};
+use crate::events::Event;
 use crate::interface::Outputs;
 use crate::lease::Lease;
+use crate::may_begin::may_begin_epoch;
 use crate::node_table::NodeTable;
+use crate::orders::{Order, Role};
 use crate::registry::Registry;
 use crate::shard_register::Pending;
 use holdfast_ids::NodeId;
@@ -30,6 +32,8 @@ impl Cluster {
             self.lease = Lease::default();
             self.proposed.clear();
             self.welcoming.clear();
+            self.membership.question = None;
+            (self.had_lease, self.starting_since_ms) = (false, Some(now_ms));
             let failed = self.joining.on_new_cluster(self.registry.cluster);
             let refusal = Some(Refusal::NotJoined);
             out.events.extend(failed.map(|target| Event::MeetFailed { target, refusal }));
@@ -46,6 +50,7 @@ impl Cluster {
         report_differences(&before, &registry, out);
         if self.was_member && before.nodes.contains_key(&self.me) && !registry.nodes.contains_key(&self.me) {
             out.events.push(Event::Removed);
+            self.start_again(out);
         }
         self.report_unclean_promotions(&before, out);
         let (come, waiting) = core::mem::take(&mut self.welcoming)
@@ -77,6 +82,7 @@ impl Cluster {
             }
         }
         self.do_leader_duties(now_ms, out);
+        self.step_departures(now_ms, None, out);
         self.refresh_view(now_ms, out);
     }
 
@@ -140,13 +146,27 @@ impl Cluster {
             && (role != Role::Master || !is_electing && self.has_newest_log(now_ms, out));
         if may_begin && self.reported_role != Some(now) {
             self.reported_role = Some(now);
-            out.events.push(Event::Role { shard, epoch: register.epoch, role });
+            let as_master = self.positions.filter(|_| role == Role::Master);
+            match as_master.and_then(|log| may_begin_epoch(shard, register, &log).err()) {
+                Some(doubt) => {
+                    self.needs_election = Some((shard, register.epoch));
+                    out.events.push(Event::ElectionFirst { shard, doubt });
+                }
+                None => out.orders.push(Order::Role { shard, epoch: register.epoch, role }),
+            }
+        }
+        if self.needs_election == Some((shard, register.epoch))
+            && role == Role::Master
+            && register.pending.is_none()
+        {
+            let expected = register.expected();
+            self.propose(now_ms, Change::BeginElection { shard, expected, candidate: None }, out);
         }
         if let Some(Pending::Election { epoch, .. }) = register.pending
             && self.reported_fence != Some((shard, epoch))
         {
             self.reported_fence = Some((shard, epoch));
-            out.events.push(Event::Fence { shard, epoch });
+            out.orders.push(Order::Fence { shard, epoch });
         }
     }
 }

@@ -4,6 +4,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::asks::Failover;
 use crate::change::{Change, Refusal};
 use crate::cluster::{Cluster, detector};
 use crate::events::Event;
@@ -11,8 +12,9 @@ use crate::handover::{
     MasterStep, ReplicaStep, election_when_log_fails, handover_to_best_replica, may_fail_over,
 };
 use crate::in_sync::WriteAck;
-use crate::interface::{Destination, Failover, Outputs};
+use crate::interface::{Destination, Outputs};
 use crate::message::LogReport;
+use crate::orders::Order;
 use crate::shard_register::Pending;
 use crate::view::Health;
 use holdfast_ids::NodeId;
@@ -100,10 +102,7 @@ impl Cluster {
         if self.cannot_write() {
             return Err(Refusal::FailoverCannotWrite);
         }
-        let positions = |node: NodeId| match node == self.me {
-            true => self.my_positions(now_ms),
-            false => self.table.get(node)?.header.as_ref()?.positions,
-        };
+        let positions = |node: NodeId| self.positions_of(now_ms, node);
         let is_alive = |node: NodeId| node == self.me || self.table.health(node) != Health::Failed;
         let has_lost = |at: LogReport| at.shard == shard && (!at.whole || !at.trusted);
         let may_have_all = |node: &&NodeId| is_alive(**node) && !positions(**node).is_some_and(has_lost);
@@ -133,6 +132,14 @@ impl Cluster {
 
     fn cannot_write(&self) -> bool {
         self.positions.is_some_and(|at| !at.can_write)
+    }
+
+    /// The positions that `node` last reported, however long ago.
+    pub(super) fn positions_of(&self, now_ms: u64, node: NodeId) -> Option<LogReport> {
+        match node == self.me {
+            true => self.my_positions(now_ms),
+            false => self.table.get(node)?.header.as_ref()?.positions,
+        }
     }
 
     /// The positions that `node` last reported; `None` when it is suspected or was not heard lately.
@@ -195,11 +202,11 @@ impl Cluster {
         match self.master_side.step(&registry, self.me, now_ms) {
             MasterStep::Wait => {}
             MasterStep::Pause { shard, epoch, to } => {
-                out.events.push(Event::PauseWrites { shard, epoch, to })
+                out.orders.push(Order::PauseWrites { shard, epoch, to })
             }
             MasterStep::Send(to, body) => self.send(now_ms, Destination::Node(to), body, out),
             MasterStep::Propose(change) => self.propose(now_ms, change, out),
-            MasterStep::Resume(shard) => out.events.push(Event::ResumeWrites { shard }),
+            MasterStep::Resume(shard) => out.orders.push(Order::ResumeWrites { shard }),
         }
     }
 

@@ -9,7 +9,7 @@ use holdfast_ids::{ClusterId, Epoch, Incarnation, LogPoint, Lsn, NodeId};
 
 use super::Cluster;
 use crate::change::Change;
-use crate::testing::{apply_ok, cluster, lone, node_id, record, shard_id};
+use crate::testing::{apply_ok, asked, cluster, lone, node_id, record, shard_id};
 use crate::*;
 
 const TIMEOUT_MS: u64 = 1000;
@@ -42,6 +42,48 @@ fn sent_to(out: &Outputs, kind: MessageKind) -> Vec<NodeId> {
         _ => None,
     };
     out.send.iter().filter_map(to).collect()
+}
+
+/// CLUSTER MEET. Slots that are closed for it turn out to be empty.
+fn meet(core: &mut Cluster, now_ms: u64, target: Target) -> Outputs {
+    let out = core.step(now_ms, asked(Ask::Meet(target)));
+    match out.orders[..] {
+        [Order::Do(job, Work::CloseSlots)] => {
+            core.step(now_ms, Input::Done(job, Done::SlotsClosed(SlotContents::default())))
+        }
+        _ => out,
+    }
+}
+
+#[test]
+fn a_node_asks_to_be_admitted_only_when_its_slots_are_closed_and_empty() {
+    for hold_keys in [false, true] {
+        let mut c = core(9, &lone(9, "a"));
+        let out = c.step(1001, asked(Ask::Meet(Target { ip: "127.0.0.1".to_string(), bus_port: 17002 })));
+        let ([Order::Do(job, Work::CloseSlots)], []) = (&out.orders[..], &out.send[..]) else {
+            panic!("{out:?}")
+        };
+        let out =
+            c.step(1002, Input::Done(*job, Done::SlotsClosed(SlotContents { hold_keys, are_moving: false })));
+        assert!(matches!(&out.send[0].message.body, Body::Meet(request) if request.may_join != hold_keys));
+        assert_eq!(out.orders.contains(&Order::OpenSlots), hold_keys);
+        assert_eq!(
+            c.step(9000, Input::Tick).orders.contains(&Order::OpenSlots),
+            !hold_keys,
+            "it has given up"
+        );
+    }
+}
+
+#[test]
+fn a_start_warns_only_when_the_cluster_does_not_serve_within_the_node_timeout() {
+    for (registry, warns) in [(cluster(3, 1), true), (lone(1, "a"), false)] {
+        let mut c = core(1, &registry);
+        let mut warns_at =
+            |now_ms| c.step(now_ms, Input::Tick).events.iter().any(|e| matches!(e, Event::Serving(Some(_))));
+        assert!(!(1100..=2000).step_by(100).any(&mut warns_at));
+        assert_eq!(warns_at(2100), warns, "a new cluster has no slots yet");
+    }
 }
 
 fn report(n: u8, suspected: bool) -> NodeReport {
@@ -145,9 +187,9 @@ fn an_unexpected_welcome_is_ignored() {
     let theirs = cluster(3, 1);
     let mut c = core(9, &mine);
     let welcome = |token| message_from(2, 1, &theirs, Body::Welcome { token, seeds: Vec::new() });
-    let joins = |out: Outputs| out.events.iter().any(|e| matches!(e, Event::Join { .. }));
+    let joins = |out: Outputs| out.orders.iter().any(|order| matches!(order, Order::Join { .. }));
     assert!(!joins(c.step(1001, welcome(0))));
-    let out = c.step(1002, Input::Meet(Target { ip: "127.0.0.1".to_string(), bus_port: 17002 }));
+    let out = meet(&mut c, 1002, Target { ip: "127.0.0.1".to_string(), bus_port: 17002 });
     let Body::Meet(request) = &out.send[0].message.body else { panic!("{out:?}") };
     assert!(request.may_join);
     assert!(!joins(c.step(1003, welcome(request.token ^ 1))), "the token of another meeting");
@@ -163,17 +205,17 @@ fn a_node_that_cannot_join_the_cluster_that_admitted_it_tries_again_and_says_so(
     let (mine, theirs) = (lone(9, "a"), cluster(3, 1));
     let target = |n: u16| Target { ip: "127.0.0.1".to_string(), bus_port: 17000 + n };
     let mut c = core(9, &mine);
-    let out = c.step(1001, Input::Meet(target(2)));
+    let out = meet(&mut c, 1001, target(2));
     let Body::Meet(request) = &out.send[0].message.body else { panic!("{out:?}") };
     let seeds = Vec::from([record(2, "a")]);
     let welcome = Body::Welcome { token: request.token, seeds: seeds.clone() };
-    let join = Event::Join { cluster: theirs.cluster, seeds };
-    assert!(c.step(1002, message_from(2, 1, &theirs, welcome)).events.contains(&join));
-    c.step(1003, Input::JoinFailed);
-    assert_eq!(c.step(1004, Input::Meet(target(3))).answer, Some(Err(Refusal::Joining)));
-    assert!(!c.step(2002, Input::Tick).events.contains(&join));
-    assert!(c.step(2003, Input::Tick).events.contains(&join));
-    assert!(!c.step(9000, Input::Tick).events.contains(&join), "it is being tried");
+    let join = Order::Join { cluster: theirs.cluster, seeds };
+    assert!(c.step(1002, message_from(2, 1, &theirs, welcome)).orders.contains(&join));
+    c.step(1003, Input::JoinFailed("no space".to_string()));
+    assert_eq!(meet(&mut c, 1004, target(3)).answers, [(Ticket(0), Err(Refusal::Joining.into()))]);
+    assert!(!c.step(2002, Input::Tick).orders.contains(&join));
+    assert!(c.step(2003, Input::Tick).orders.contains(&join));
+    assert!(!c.step(9000, Input::Tick).orders.contains(&join), "it is being tried");
     assert!(c.is_meeting(&target(2)));
 }
 
@@ -182,7 +224,7 @@ fn a_node_that_is_reset_while_it_joins_a_cluster_can_meet_others_again() {
     let (mine, theirs) = (lone(9, "a"), cluster(3, 1));
     let target = |n: u16| Target { ip: "127.0.0.1".to_string(), bus_port: 17000 + n };
     let mut c = core(9, &mine);
-    let out = c.step(1001, Input::Meet(target(2)));
+    let out = meet(&mut c, 1001, target(2));
     let Body::Meet(request) = &out.send[0].message.body else { panic!("{out:?}") };
     let welcome = Body::Welcome { token: request.token, seeds: Vec::new() };
     c.step(1002, message_from(2, 1, &theirs, welcome));
@@ -190,7 +232,7 @@ fn a_node_that_is_reset_while_it_joins_a_cluster_can_meet_others_again() {
     let own = Registry { cluster: ClusterId([88; 20]), ..mine };
     c.step(1003, Input::Registry(Arc::new(own)));
     assert!(!c.is_joining());
-    let out = c.step(1004, Input::Meet(target(3)));
+    let out = meet(&mut c, 1004, target(3));
     assert!(out.send.iter().any(|send| matches!(send.message.body, Body::Meet(_))), "{out:?}");
 }
 
@@ -221,8 +263,8 @@ fn positions_under_a_new_fence_are_reported_to_the_leader_and_the_voters_at_once
         panic!()
     };
     let out = c.step(1002, Input::Registry(Arc::new(registry.clone())));
-    assert!(out.events.contains(&Event::Fence { shard, epoch }));
-    assert!(c.step(1003, Input::Registry(Arc::new(registry))).events.is_empty(), "told once");
+    assert!(out.orders.contains(&Order::Fence { shard, epoch }));
+    assert!(c.step(1003, Input::Registry(Arc::new(registry))).orders.is_empty(), "told once");
     let at = |fence| LogReport {
         shard,
         fence,
@@ -294,7 +336,7 @@ fn snapshots_come_when_something_changed_and_once_a_second() {
 #[test]
 fn a_node_takes_its_role_only_after_its_start_is_recorded() {
     let mut registry = cluster(3, 1);
-    let has_role = |out: &Outputs| out.events.iter().any(|event| matches!(event, Event::Role { .. }));
+    let has_role = |out: &Outputs| out.orders.iter().any(|order| matches!(order, Order::Role { .. }));
     for n in [1, 4] {
         let (address, zone, incarnation) = (record(n, "a").address, record(n, "a").zone, Incarnation(2));
         let no_failover = false;
@@ -344,13 +386,13 @@ fn a_master_that_starts_again_during_an_election_does_not_lead_before_it_ends() 
     };
     let now = Arc::new(registry.clone());
     let mut c = Cluster::new(node_id(1), myself, Settings::default(), now, 1);
-    let is_fenced = |out: &Outputs| out.events.iter().any(|event| matches!(event, Event::Fence { .. }));
+    let is_fenced = |out: &Outputs| out.orders.iter().any(|order| matches!(order, Order::Fence { .. }));
     let leads = |out: &Outputs| {
-        let epoch_led = |event: &Event| match event {
-            Event::Role { epoch, role: Role::Master, .. } => Some(*epoch),
+        let epoch_led = |order: &Order| match order {
+            Order::Role { epoch, role: Role::Master, .. } => Some(*epoch),
             _ => None,
         };
-        out.events.iter().find_map(epoch_led)
+        out.orders.iter().find_map(epoch_led)
     };
     let out = c.step(1000, Input::Tick);
     assert!(is_fenced(&out) && leads(&out).is_none());
@@ -456,7 +498,7 @@ fn a_copy_of_a_living_member_is_not_admitted_again_and_both_sides_are_told() {
         "its first welcome may have got lost"
     );
     c.step(1002, message_from(2, 1, &registry, Body::Ping(Vec::new())));
-    c.step(1003, Input::Meet(target.clone()));
+    meet(&mut c, 1003, target.clone());
     let out = c.step(1004, message_from(2, 1, &theirs, Body::Meet(request.clone())));
     assert_eq!(answer(&out), Some(Body::MeetRefused { token: 7, id_is_taken: true }));
     assert_eq!(out.events, [Event::MeetFailed { target, refusal: Some(Refusal::IdTaken) }]);
@@ -473,7 +515,7 @@ fn a_meet_succeeds_when_a_member_says_so_and_not_because_the_registry_has_its_ad
     let mut registry = cluster(3, 1);
     let mut c = core(1, &registry);
     let target = Target { ip: "127.0.0.1".to_string(), bus_port: 17002 };
-    let out = c.step(1001, Input::Meet(target.clone()));
+    let out = meet(&mut c, 1001, target.clone());
     let Some(Body::Meet(request)) = out.send.iter().map(|send| &send.message.body).next() else {
         panic!("{out:?}")
     };
@@ -491,7 +533,7 @@ fn a_node_that_was_admitted_and_gets_no_registry_says_so() {
     for arrives in [false, true] {
         let target = Target { ip: "127.0.0.1".to_string(), bus_port: 17002 };
         let mut c = core(9, &mine);
-        let out = c.step(1001, Input::Meet(target.clone()));
+        let out = meet(&mut c, 1001, target.clone());
         let Body::Meet(request) = &out.send[0].message.body else { panic!("{out:?}") };
         let welcome = Body::Welcome { token: request.token, seeds: Vec::new() };
         c.step(1002, message_from(2, 1, &theirs, welcome));

@@ -209,7 +209,7 @@ fn a_master_whose_messages_get_lost_stops_serving() {
 fn nodes_can_meet_by_another_name_of_their_address() {
     let mut w = World::lone(3, 1, |_| "a");
     w.run(500);
-    let by_name = |n| Input::Meet(Target { ip: "localhost".to_string(), ..target(n) });
+    let by_name = |n| asked(Ask::Meet(Target { ip: "localhost".to_string(), ..target(n) }));
     w.command(2, by_name(1));
     w.run(1000);
     w.command(1, by_name(3));
@@ -398,7 +398,7 @@ fn a_master_that_does_not_know_of_its_election_loses_its_lease_and_is_replaced()
     let mut w = three_and_three(3);
     assert_ne!(w.leader(2), 2);
     w.without_registries.insert(node_id(2));
-    w.command(5, Input::Failover(Failover::Force));
+    w.command(5, asked(Ask::Failover(Failover::Force)));
     let took = w.run_until(TIMEOUT_MS * 3 / 2, |w| w.serving(slots(6000, 6000)) == [5]).expect("a successor");
     assert!(took > 700, "{took} ms: the old master had a lease");
     w.run(2 * TIMEOUT_MS);

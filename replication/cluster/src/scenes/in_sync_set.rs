@@ -153,10 +153,13 @@ fn when_the_only_member_in_sync_is_lost_an_operator_lets_another_one_lead() {
     let mut w = kill_only_in_sync_member(false);
     let accept_loss = |w: &mut World, n| {
         w.answers.clear();
-        w.command(n, Input::Failover(Failover::AcceptLoss { only_asks: false }));
+        w.command(n, asked(Ask::Failover(Failover::AcceptLoss { only_asks: false })));
         w.answers.remove(0)
     };
-    assert!(matches!(accept_loss(&mut w, 2), Err(Refusal::NothingToAccept)), "it leads another shard");
+    assert!(
+        matches!(accept_loss(&mut w, 2), Err(AskError::Refused(Refusal::NothingToAccept))),
+        "it leads another shard"
+    );
     let replica = node_number(*w.registry(2).shards[&shard_id(1)].replicas.first().unwrap());
     assert_eq!(accept_loss(&mut w, replica), Ok(()));
     w.run(3 * TIMEOUT_MS);
@@ -173,8 +176,10 @@ fn no_loss_is_accepted_while_a_member_in_sync_may_be_alive() {
     w.kill(1);
     w.run(100);
     w.answers.clear();
-    w.command(7, Input::Failover(Failover::AcceptLoss { only_asks: false }));
-    assert!(matches!(&w.answers[0], Err(Refusal::LossNotNeeded { members }) if members.len() == 2));
+    w.command(7, asked(Ask::Failover(Failover::AcceptLoss { only_asks: false })));
+    assert!(
+        matches!(&w.answers[0], Err(AskError::Refused(Refusal::LossNotNeeded { members })) if members.len() == 2)
+    );
     w.run(3 * TIMEOUT_MS);
     assert_eq!(w.master_of(1, 2), 4);
 }

@@ -10,7 +10,7 @@ fn a_forgotten_node_learns_of_it_and_is_ignored_afterwards() {
     assert!(w.first(|e| *e == Event::Removed).is_some());
     assert!((1..=5).all(|n| w.view(n).nodes.len() == 5));
     w.run(3 * TIMEOUT_MS);
-    assert_eq!(w.view(6).routes.down, Some(DownReason::NotJoined));
+    assert_eq!(w.view(6).nodes.len(), 1, "it has founded a cluster of its own");
     assert!((1..=5).all(|n| w.view(n).nodes.len() == 5 && w.view(n).routes.down.is_none()));
 }
 

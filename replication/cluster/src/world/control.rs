@@ -90,6 +90,14 @@ impl World {
         }
     }
 
+    /// Tells all nodes that they have connections to each other.
+    pub fn link_all(&mut self) {
+        let ids: Vec<_> = self.nodes.keys().copied().collect();
+        for (id, node) in ids.iter().flat_map(|id| ids.iter().map(move |node| (*id, *node))) {
+            self.feed(id, Input::Link { node, connected: true });
+        }
+    }
+
     /// Feeds an operator's input to node `n`.
     pub fn command(&mut self, n: u8, input: Input) {
         if let Input::Settings(settings) = &input {
@@ -202,6 +210,11 @@ impl World {
     /// When a matching event first happened at any node.
     pub fn first(&self, is: impl Fn(&Event) -> bool) -> Option<u64> {
         self.events.iter().find(|(_, _, event)| is(event)).map(|(at, _, _)| *at)
+    }
+
+    /// Whether any core has given a matching order.
+    pub fn has_ordered(&self, is: impl Fn(&Order) -> bool) -> bool {
+        self.orders.iter().any(is)
     }
 
     /// The end of node `n`'s log.

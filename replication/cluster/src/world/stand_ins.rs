@@ -177,7 +177,8 @@ impl World {
             applied_lsn: node.log.lsn,
             whole: node.positions.whole,
             outdated: false,
-            trusted: true,
+            damaged: false,
+            trusted: node.positions.trusted,
             stream_down_ms,
             can_write: !node.disk_is_full,
         };

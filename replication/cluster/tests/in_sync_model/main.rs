@@ -126,6 +126,7 @@ fn what_is_acknowledged_after_a_change_to_in_sync_is_not_lost() {
 
 #[test]
 fn without_any_of_its_protections_a_shard_loses_an_acknowledged_write() {
+    assert_needed(Protection::AskedFirst, limits(2, 2, [1, 0, 0, 1, 0]));
     assert_needed(Protection::AddedIsComplete, limits(3, 3, [1, 2, 0, 0, 0]));
     assert_needed(Protection::DistrustEmptied, limits(2, 2, [1, 0, 0, 1, 0]));
     assert_needed(Protection::HandoverSet, limits(3, 3, [1, 0, 0, 0, 1]));

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use holdfast_cluster::in_sync::{Ack, Follower, SetChange, WriteAck};
 use holdfast_cluster::in_sync_keeper::{CommitTerms, InSyncKeeper};
+use holdfast_cluster::may_begin::may_begin_epoch;
 use holdfast_cluster::message::LogReport;
 use holdfast_cluster::promotion::{Decision, Election, MemberState, Rules};
 use holdfast_cluster::shard_register::{self, ShardRegister};
@@ -235,6 +236,13 @@ pub fn decide(
     })
 }
 
+/// Whether the register's master, which is this node, may begin its epoch without an election.
+pub fn may_begin(register: &Register, members: u8, node: &Node) -> bool {
+    let Node { log, disk, trusted, whole, .. } = *node;
+    let own = ReportedPositions { epoch: log.epoch(), len: log.len(), disk, trusted, whole, is_old: false };
+    may_begin_epoch(SHARD, &register.real_register(members, false), &positions(&own, node.fence)).is_ok()
+}
+
 fn positions(reported: &ReportedPositions, fence: u8) -> LogReport {
     LogReport {
         shard: SHARD,
@@ -244,6 +252,7 @@ fn positions(reported: &ReportedPositions, fence: u8) -> LogReport {
         applied_lsn: Lsn(reported.len.into()),
         whole: reported.whole,
         outdated: false,
+        damaged: false,
         trusted: reported.trusted,
         stream_down_ms: 0,
         can_write: true,

@@ -6,12 +6,14 @@ use holdfast_cluster::in_sync::{SetChange, WriteAck};
 use holdfast_cluster::promotion::Decision;
 use holdfast_ids::Epoch;
 
-use crate::rules::{SHARD, change_register, decide, id, new_set};
+use crate::rules::{SHARD, change_register, decide, id, may_begin, new_set};
 use crate::state::{Budget, Change, Log, MasterState, Node, Pending, ReportedPositions, Set, State, bit};
 
 /// What keeps acknowledged writes safe. When one protection is switched off, a write must get lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Protection {
+    /// A master whose log may have lost its end leads only after an election.
+    AskedFirst,
     /// A replica that is added to the set has everything that was acknowledged, in earlier epochs, too.
     AddedIsComplete,
     /// A member that threw its data away is not trusted before it has all of it again.
@@ -46,7 +48,8 @@ pub enum Protection {
 
 impl Protection {
     /// All protections.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
+        Self::AskedFirst,
         Self::AddedIsComplete,
         Self::DistrustEmptied,
         Self::HandoverSet,
@@ -565,8 +568,7 @@ impl Model {
         let node = s.node(n);
         need(register.master == n && !matches!(register.pending, Pending::Election { .. }))?;
         need(node.recorded && node.lead.is_none() && node.log.epoch() < register.epoch)?;
-        // Otherwise an election asks the in-sync set first.
-        need(node.trusted || register.in_sync == bit(n) || node.fence >= register.epoch)?;
+        need(may_begin(&register, self.members, node) || self.is_off(Protection::AskedFirst))?;
         node.log.push(register.epoch, 0);
         (node.trusted, node.whole, node.fence) = (true, true, register.epoch);
         let mut lead = MasterState { epoch: register.epoch, has_lease: true, ..MasterState::default() };

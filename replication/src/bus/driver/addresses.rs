@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use holdfast_cluster::interface::Input;
 use holdfast_ids::NodeId;
 
-use super::{Driver, TaskResult, WantedHost};
+use super::{Driver, TaskResult};
 use crate::platform;
 use crate::requests::Announced;
 
@@ -19,6 +19,17 @@ const LOOK_UP_EVERY_MS: u64 = 2000;
 const ASKED_MAX: usize = 16;
 /// At most this many ports of members are tried at each host in `cluster-seeds`.
 const PORTS_MAX: usize = 4;
+
+/// A host name and bus port that are looked up because this node may be there. `None`: any member may be.
+pub(super) type WantedHost = (Option<NodeId>, String, u16);
+
+/// The host names that are looked up.
+#[derive(Default)]
+pub(super) struct LookUps {
+    under_way: BTreeSet<WantedHost>,
+    /// Names are looked up again at this time, if that is still needed.
+    next_ms: u64,
+}
 
 impl Driver {
     /// A member is said to be there, or has proved it.
@@ -31,7 +42,7 @@ impl Driver {
     /// Tells others of members that have moved, and looks for those that do not answer.
     pub(super) async fn find_members(&mut self, now_ms: u64) {
         self.feed(Input::Moved(self.book.moved())).await;
-        if now_ms < self.next_look_up_ms {
+        if now_ms < self.look_ups.next_ms {
             return;
         }
         let me = self.me.identity().node;
@@ -49,11 +60,11 @@ impl Driver {
                 hosts.extend(ports.into_iter().map(|port| (None, host.clone(), port)));
             }
         }
-        self.next_look_up_ms = now_ms + LOOK_UP_EVERY_MS;
+        self.look_ups.next_ms = now_ms + LOOK_UP_EVERY_MS;
         for (node, host, port) in hosts {
             let wanted = (node, host, port);
             // A name server may take long to answer.
-            if !self.looking_up.insert(wanted.clone()) {
+            if !self.look_ups.under_way.insert(wanted.clone()) {
                 continue;
             }
             let result_sender = self.result_sender.clone();
@@ -66,7 +77,7 @@ impl Driver {
 
     /// Notes where members may be, and asks who is at the addresses of `cluster-seeds`.
     pub(super) fn on_looked_up(&mut self, wanted: &WantedHost, found: io::Result<Vec<SocketAddr>>) {
-        self.looking_up.remove(wanted);
+        self.look_ups.under_way.remove(wanted);
         let (node, host, _) = wanted;
         let mut places = match found {
             Ok(places) => places,
@@ -83,12 +94,13 @@ impl Driver {
 
     /// Tells others something else about this node from now on.
     pub(super) async fn announce(&mut self, announced: Announced) {
-        let known_ip = std::mem::take(&mut self.myself.address.ip);
-        (self.myself.address, self.myself.no_failover) = (announced.address.clone(), announced.no_failover);
-        if self.myself.address.ip.is_empty() {
-            self.myself.address.ip = known_ip;
+        let mut myself = self.cluster.myself().clone();
+        let known_ip = std::mem::take(&mut myself.address.ip);
+        (myself.address, myself.no_failover) = (announced.address.clone(), announced.no_failover);
+        if myself.address.ip.is_empty() {
+            myself.address.ip = known_ip;
         }
         self.config.announced = announced;
-        self.feed(Input::OwnRecord(self.myself.clone())).await;
+        self.feed(Input::OwnRecord(myself)).await;
     }
 }

@@ -1,6 +1,5 @@
 //! Opens the node's part in its cluster, and connects all parts.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use holdfast_cluster::StartClaim;
@@ -13,8 +12,8 @@ use tokio::sync::{Notify, mpsc, watch};
 use super::membership::{found_cluster, random};
 use super::{Driver, as_the_core_sees};
 use crate::bus::config::{BusConfig, ServerCallbacks, StartError, check_secret};
-use crate::bus::leave_requests::LeaveRequests;
 use crate::bus::remembered_logs;
+use crate::bus::services::Services;
 use crate::handle::{ClusterPart, Handle};
 use crate::links::address_book::AddressBook;
 use crate::links::{Links, SharedIdentity};
@@ -26,7 +25,7 @@ use crate::requests::Requests;
 use crate::standalone;
 use crate::status::Status;
 use crate::stream::shard_stream::{ShardStream, StreamConfig};
-use crate::transfer::{MoveContext, MoveSource};
+use crate::transfer::MoveContext;
 use crate::wire::hello::Identity;
 use crate::wire::start_book::own_start;
 
@@ -69,13 +68,8 @@ impl Driver {
         let registry = group_state.borrow().registry.clone();
         check_secret(&config.secrets, &registry)?;
         let seed = u64::from_le_bytes(random::<8>()?);
-        let cluster = Cluster::new(
-            store.node_id(),
-            myself.clone(),
-            config.settings,
-            as_the_core_sees(registry.clone()),
-            seed,
-        );
+        let cluster =
+            Cluster::new(store.node_id(), myself, config.settings, as_the_core_sees(registry.clone()), seed);
         (config.on_view)(cluster.view());
         let status = Status::new(cluster.view().clone());
 
@@ -110,24 +104,15 @@ impl Driver {
             move_ended: Notify::new(),
             cancellations: watch::Sender::new(0),
         });
-        let (moves, moves_ordered) = mpsc::unbounded_channel();
-        stream_thread.enter(|| {
-            let cancellations = move_context.cancellations.subscribe();
-            platform::spawn(MoveSource::run(move_context.clone(), moves_ordered, cancellations));
-            platform::spawn(move_context.clone().end_interrupted_moves());
-        });
+        let services = Services::start(stream_thread, pubsub.clone(), accept_server, move_context);
 
         let (event_sender, connection_events) = mpsc::channel(CONNECTION_EVENTS_MAX);
         let listeners = std::mem::take(&mut config.listeners);
         let listeners = listeners.into_iter().map(platform::listen).collect::<Result<Vec<_>, _>>()?;
         let links = Links::open(me.clone(), book.clone(), listeners, event_sender);
         let (result_sender, task_results) = mpsc::unbounded_channel();
-        let cluster_part = ClusterPart {
-            replicas: stream.replicas.clone(),
-            pubsub: pubsub.clone(),
-            me: me.clone(),
-            book: book.clone(),
-        };
+        let cluster_part =
+            ClusterPart { replicas: stream.replicas.clone(), pubsub, me: me.clone(), book: book.clone() };
         let handle =
             Handle::new(status.clone(), request_sender, stream.byte_source.clone(), Some(cluster_part));
         let mut driver = Self {
@@ -140,35 +125,17 @@ impl Driver {
             links,
             connection_events,
             cluster,
-            myself,
             status,
             requests,
+            askers: Default::default(),
             stream,
             done,
-            stream_thread,
-            pubsub,
-            accept_server,
-            move_context,
-            moves,
+            services,
             task_results,
             result_sender,
             remembered_logs: remembered_logs::open(metadata),
-            holds_keys: None,
-            asks_to_join: false,
-            is_copy: false,
             is_start_noted: false,
-            is_stopping: false,
-            is_resetting: false,
-            without_lease_ms: 0,
-            is_changing_in_sync: false,
-            leave_requests: LeaveRequests::default(),
-            needs_election: None,
-            pending_meets: Vec::new(),
-            in_no_cluster_since_ms: None,
-            leaderless_since_ms: None,
-            is_asking_whether_forgotten: false,
-            looking_up: BTreeSet::new(),
-            next_look_up_ms: 0,
+            look_ups: Default::default(),
             last_slow_tick_ms: 0,
             next_tick_ms: 0,
         };

@@ -2,7 +2,7 @@
 //! ([`holdfast_cluster::starts`]).
 
 use holdfast_cluster::Verdict;
-use holdfast_cluster::interface::Input;
+use holdfast_cluster::interface::{Input, OwnRecord};
 use holdfast_cluster::registry::Registry;
 use holdfast_ids::Incarnation;
 
@@ -11,7 +11,7 @@ use super::membership::ended;
 use crate::bus::config::StartError;
 use crate::links::connect::{ConnectError, connect};
 use crate::platform;
-use crate::stream::role::Order;
+use crate::stream::role::RoleOrder;
 use crate::wire::frame::FrameKind;
 use crate::wire::hello::HelloError;
 use crate::wire::start_book::own_start;
@@ -21,7 +21,7 @@ impl Driver {
     /// the directory is not older.
     pub(super) fn note_recorded_start(&mut self, registry: &Registry) {
         let recorded = registry.nodes.get(&self.me.identity().node).map(|record| record.incarnation);
-        if self.is_start_noted || recorded != Some(self.myself.incarnation) {
+        if self.is_start_noted || recorded != Some(self.cluster.myself().incarnation) {
             return;
         }
         self.is_start_noted = true;
@@ -66,7 +66,7 @@ impl Driver {
     /// A member does not take this process for the node whose directory it has. `start` is the start that it
     /// judged.
     pub(super) async fn on_not_taken(&mut self, start: Incarnation, verdict: Verdict) {
-        if self.is_copy || start != self.myself.incarnation {
+        if self.cluster.is_copy() || start != self.cluster.myself().incarnation {
             return;
         }
         match verdict {
@@ -77,7 +77,6 @@ impl Driver {
                     "this directory is a copy: its node runs at {at}. This process takes part in nothing. To read the copy, start it with \
                      --cluster-enabled no. To have it take the node's place, stop that one first, and then start this one again"
                 );
-                self.is_copy = true;
                 self.group.stop().await;
                 self.links.keep_only(|_| false);
                 self.feed(Input::IsCopy).await;
@@ -100,19 +99,20 @@ impl Driver {
         let Some(cluster) = self.group.cluster() else { return Ok(()) };
         // If this process has led until now, it stops.
         let (shard, epoch) = (self.store.shard_id(), self.stream.member.fence());
-        self.stream.orders.send(Order::Fence { shard, epoch }).map_err(|_| ended())?;
+        self.stream.orders.send(RoleOrder::Fence { shard, epoch }).map_err(|_| ended())?;
         let store = self.store.clone();
         let followed = platform::spawn_blocking(move || store.follow_later_start(recorded)).await;
         followed.map_err(std::io::Error::other)??;
         let claim = own_start(&self.store.directory().identity());
         self.me.set_start(claim.clone());
-        (self.myself.incarnation, self.myself.follows) = (claim.incarnation, claim.follows);
         self.is_start_noted = false;
+        let (incarnation, follows) = (claim.incarnation, claim.follows);
+        let myself = OwnRecord { incarnation, follows, ..self.cluster.myself().clone() };
         let registry = self.group_state.borrow().registry.clone();
         let others: Vec<_> =
             registry.nodes.values().filter(|node| node.id != self.me.identity().node).cloned().collect();
-        self.group.join(self.me.identity(), cluster, &others).await?;
-        self.feed(Input::OwnRecord(self.myself.clone())).await;
-        Ok(())
+        let joined = self.group.join(self.me.identity(), cluster, &others).await;
+        self.feed(Input::OwnRecord(myself)).await;
+        Ok(joined?)
     }
 }

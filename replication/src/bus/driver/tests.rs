@@ -4,8 +4,12 @@ use std::net::{IpAddr, Ipv4Addr, TcpListener};
 
 use holdfast_cluster::change::NodeAddress;
 use holdfast_cluster::interface::Settings;
-use holdfast_ids::Zone;
+use holdfast_cluster::{Ask, SlotContents};
+use holdfast_ids::{ClusterId, ShardId, SlotId, Zone};
+use holdfast_storage::mutation::Mutation;
+use holdfast_storage::slots::{MoveState, Scratch};
 use holdfast_storage::store::StoreConfig;
+use holdfast_storage::transfer::IncomingSlots;
 
 use super::*;
 use crate::bus::config::ServerCallbacks;
@@ -41,7 +45,6 @@ async fn open_with(store: Arc<Store>, directory: tempfile::TempDir, node_timeout
         zone: Zone::default(),
         secrets: Secrets::default(),
         settings: Settings { node_timeout_ms, ..Settings::default() },
-        replica_lag_max_ms: 1000,
         on_view: |_| (),
     };
     let callbacks = ServerCallbacks {
@@ -89,7 +92,7 @@ async fn a_node_that_is_being_reset_answers_no_reads_as_master() {
     driver.tick().await;
     assert!(driver.status.lease_until_ms() > platform::now_ms());
     let (answer, _answered) = oneshot::channel();
-    driver.reset(false, answer);
+    driver.on_request(Request::Core(Ask::Reset { hard: false }), answer).await;
     assert_eq!(driver.status.lease_until_ms(), 0);
     driver.tick().await;
     assert_eq!(driver.status.lease_until_ms(), 0);
@@ -148,4 +151,24 @@ async fn a_node_goes_on_alone_when_the_only_voter_has_left_their_cluster() {
             done = platform::within_ms(30_000, left) => done.expect("it has a leader"),
         }
     }
+}
+
+/// The note that a slot is coming in is deleted a moment after it has arrived, and not at all while the slots
+/// are closed. Until then the total of all keys lacks its keys.
+#[test]
+fn closed_slots_show_a_move_and_the_keys_of_a_slot_that_has_just_arrived() {
+    const KEY: &[u8] = b"key";
+    let directory = tempfile::tempdir().unwrap();
+    let (store, slot) =
+        (Store::open(directory.path(), StoreConfig::default()).unwrap().0, SlotId::of_key(KEY));
+    assert_eq!(orders::contents(&store), SlotContents::default());
+    IncomingSlots::begin(&store, ShardId([2; 20]), &[slot], &|_| true).unwrap().open(&store);
+    let mut scratch = Scratch::default();
+    let mut data = store.lock(&[slot], 1, &mut scratch);
+    data.mutate(&Mutation::SetInteger { key: KEY.into(), value: 1 });
+    data.commit().unwrap();
+    store.slots().close_to_commands();
+    assert_eq!(orders::contents(&store), SlotContents { hold_keys: true, are_moving: false });
+    store.slots().set_move_state(slot, MoveState::ArrivedUndecided);
+    assert!(orders::contents(&store).are_moving);
 }

@@ -30,7 +30,7 @@ impl State {
             tracing::info!(replica = %node, why = why.name(), "a replica is out of the in-sync set: no write waits for it");
             self.absent.insert(node, (why, platform::wall_clock_ms()));
             if why != OutOfSyncReason::Left {
-                self.note_drop(node);
+                self.drops.note(node, platform::now_ms());
             }
         }
         self.absent.retain(|node, _| members.contains(node) && !in_sync.contains(node));
@@ -54,11 +54,6 @@ impl Replicas {
             owes_sync_only: is_durable && target.is_some_and(|target| replica.progress.written >= target),
             silent_ms: now_ms.saturating_sub(replica.heard_ms),
         })
-    }
-
-    /// Why this node asked to have a replica dropped from the in-sync set. `None` if it did not ask.
-    pub fn why_dropped(&self, node: NodeId) -> Option<OutOfSyncReason> {
-        self.state.lock().leaving.get(&node).copied()
     }
 
     /// What a write waits for now, and how each replica of the shard stands to the in-sync set.

@@ -5,10 +5,11 @@ use std::future::Future;
 use std::path::Path;
 use std::pin::Pin;
 
+use holdfast_cluster::Failover;
 use holdfast_cluster::change::Change;
 use holdfast_cluster::view::{Owner, View};
 use holdfast_ids::{Epoch, NodeId, SlotId, SlotRange};
-use holdfast_replication::{FailoverMode, Handle};
+use holdfast_replication::Handle;
 use holdfast_storage::log::OpenError;
 use holdfast_storage::log::reader::open_segments;
 use holdfast_storage::log::segment_scan::SegmentScan;
@@ -78,9 +79,7 @@ pub fn change(
             match yes.first() {
                 None => return loss_to_accept(context, handle),
                 Some(yes) if yes.eq_ignore_ascii_case(b"yes") => {
-                    Box::pin(
-                        async move { handle.failover(FailoverMode::AcceptLoss { only_asks: false }).await },
-                    )
+                    Box::pin(async move { handle.failover(Failover::AcceptLoss { only_asks: false }).await })
                 }
                 Some(_) => return Err(CommandError::Syntax),
             }
@@ -237,7 +236,7 @@ fn loss_to_accept(context: &NodeContext<'_, '_, '_>, handle: Handle) -> CommandR
     let directory = context.node.store.log().directory().to_owned();
     Ok(Next::ReplyLater(Box::pin(async move {
         let newest_ms = async {
-            handle.failover(FailoverMode::AcceptLoss { only_asks: true }).await?;
+            handle.failover(Failover::AcceptLoss { only_asks: true }).await?;
             let newest = platform::spawn_blocking(move || newest_record_ms(&directory)).await;
             newest.map_err(|error| format!("ERR {error}"))?.map_err(|error| format!("ERR {error}"))
         };
@@ -273,9 +272,9 @@ fn newest_record_ms(directory: &Path) -> Result<u64, OpenError> {
 
 fn failover(handle: Handle, mode: Option<&[u8]>) -> CommandResult<Answer> {
     let mode = match mode.map(<[u8]>::to_ascii_lowercase).as_deref() {
-        None => FailoverMode::Handover,
-        Some(b"force") => FailoverMode::Force,
-        Some(b"takeover") => FailoverMode::Takeover,
+        None => Failover::Graceful,
+        Some(b"force") => Failover::Force,
+        Some(b"takeover") => Failover::Takeover,
         Some(_) => return Err(CommandError::Syntax),
     };
     Ok(Box::pin(async move { handle.failover(mode).await }))

@@ -1,0 +1,104 @@
+//! What stands in for the driver: it carries out the cores' orders.
+
+use std::sync::Arc;
+
+use holdfast_ids::{ClusterId, Incarnation, LogPoint, NodeId, ShardId};
+
+use super::{Delivery, World};
+use crate::testing::{node_number, record};
+use crate::*;
+
+impl World {
+    pub(super) fn carry_out(&mut self, id: NodeId, order: Order) {
+        if !matches!(order, Order::PlanInSyncSet { .. }) {
+            self.orders.push(order.clone());
+        }
+        let node = self.nodes.get_mut(&id).unwrap();
+        match order {
+            Order::Role { shard, epoch, role } => {
+                let stays = node.role.is_none_or(|(old, _, _)| old == shard);
+                if !stays {
+                    node.log = LogPoint::default();
+                }
+                node.fence = if stays { node.fence.max(epoch) } else { epoch };
+                node.role = Some((shard, epoch, role));
+                if role == Role::Master {
+                    (node.positions.whole, node.positions.trusted) = (true, true);
+                    if node.log.epoch < epoch {
+                        node.log = LogPoint { epoch, lsn: node.log.lsn.advance(1) };
+                    }
+                } else if !stays {
+                    node.positions.whole = false;
+                }
+                self.report_positions(id);
+            }
+            Order::Fence { epoch, .. } => {
+                node.fence = node.fence.max(epoch);
+                self.report_positions(id);
+            }
+            Order::PauseWrites { epoch, .. } => {
+                node.paused_writes = true;
+                let end = node.log;
+                self.feed(id, Input::WritesPaused { epoch, end });
+            }
+            Order::ResumeWrites { .. } => node.paused_writes = false,
+            Order::MoveSlots { slots, to } => {
+                let group = node.group;
+                let registry = &self.groups[&group].registry;
+                let seen = |shard: ShardId| registry.shards[&shard].expected();
+                let from = registry.slots.owner(slots[0].first).unwrap();
+                let (to, _) = registry.shard_of(to).unwrap();
+                let change = Change::MoveSlots { slots, from, source: seen(from), to, target: seen(to) };
+                self.commit(group, change);
+            }
+            Order::Join { cluster, .. } => {
+                node.group = cluster;
+                node.applied = Arc::new(Registry::default());
+            }
+            Order::StartAgain { .. } | Order::Found => self.found(id),
+            Order::Do(job, work) => {
+                let done = self.do_work(id, work);
+                self.deliver(Delivery::Done { to: id, job, done });
+            }
+            // Scenes change the in-sync set themselves, and the logs have no slots.
+            Order::PlanInSyncSet { .. } | Order::AskToLeaveInSyncSet | Order::OpenSlots => {}
+        }
+    }
+
+    fn do_work(&mut self, id: NodeId, work: Work) -> Done {
+        let group = self.nodes[&id].group;
+        match work {
+            Work::Propose(change) => Done::Decided(match self.proposals_fail_with.clone() {
+                Some(error) => Err(error),
+                None if !self.can_propose(id) => Err(ProposalError::NoLeader),
+                None => match self.commit(group, change) {
+                    Outcome::Refused(why) => Err(ProposalError::Refused(std::format!("{why}"))),
+                    outcome => Ok(outcome),
+                },
+            }),
+            Work::Probe(other) => {
+                let answers = self.is_up(other) && self.connected(id, other);
+                Done::Probed(answers.then(|| Incarnation(self.nodes[&other].incarnation)))
+            }
+            Work::CloseSlots => Done::SlotsClosed(self.nodes[&id].contents),
+            Work::AskWhetherForgotten => {
+                Done::Forgotten(!self.groups[&group].registry.nodes.contains_key(&id))
+            }
+        }
+    }
+
+    fn found(&mut self, id: NodeId) {
+        let fresh = [self.rng.next_u64() as u8, 0xff].repeat(10).try_into().unwrap();
+        let node = self.nodes.get_mut(&id).unwrap();
+        let (cluster, shard, incarnation) = (ClusterId(fresh), ShardId(fresh), Incarnation(node.incarnation));
+        let mut registry = Registry::default();
+        registry.apply(&Change::Found {
+            cluster,
+            node: NodeRecord { shard, incarnation, ..record(node_number(id), "a") },
+        });
+        (node.group, node.applied) = (cluster, Arc::new(registry.clone()));
+        let founded = Input::Founded { node: id, registry: node.applied.clone() };
+        self.add_group(cluster, registry);
+        self.feed(id, founded);
+    }
+}

@@ -1,0 +1,102 @@
+//! Carries out the orders of the cluster core.
+
+use holdfast_cluster::interface::Input;
+use holdfast_cluster::orders::{Done, Job, Order, SlotContents, Work};
+use holdfast_ids::SlotId;
+use holdfast_storage::slots::{MoveState, Slot};
+use holdfast_storage::store::Store;
+use tokio::sync::oneshot;
+
+use super::membership::ended;
+use super::{Driver, TaskResult};
+use crate::links::connect::connect;
+use crate::platform;
+use crate::status::moves::{MoveRequest, new_move_name};
+use crate::stream::role::RoleOrder;
+use crate::wire::frame::FrameKind;
+
+impl Driver {
+    /// Carries out an order, or passes it to the task that does. Returns what the core has to be told next.
+    pub(super) async fn carry_out(&mut self, order: Order) -> Option<Input> {
+        if order.is_news() {
+            tracing::info!("{order}");
+        }
+        match order {
+            Order::Role { shard, epoch, role } => self.pass_on(RoleOrder::Role { shard, epoch, role }),
+            Order::Fence { shard, epoch } => self.pass_on(RoleOrder::Fence { shard, epoch }),
+            Order::PauseWrites { epoch, .. } => self.pass_on(RoleOrder::Pause { epoch }),
+            Order::ResumeWrites { .. } => self.pass_on(RoleOrder::Resume),
+            Order::OpenSlots => self.pass_on(RoleOrder::Reopen),
+            Order::AskToLeaveInSyncSet => self.stream.member.leave_requested.notify_waiters(),
+            Order::PlanInSyncSet { lag_max_ms, away_max_ms } => {
+                return self
+                    .stream
+                    .replicas
+                    .plan_in_sync_change(lag_max_ms, away_max_ms)
+                    .map(Input::InSyncPlan);
+            }
+            // The core sees in the registry whether they have moved.
+            Order::MoveSlots { slots, to } => {
+                self.services.move_slots(MoveRequest { name: new_move_name(), slots, to }, None)
+            }
+            Order::Do(job, work) => self.begin(job, work),
+            // These wait for the disk, and nothing else is done meanwhile: the node is between two clusters.
+            Order::Join { cluster, seeds } => return self.join(cluster, &seeds).await,
+            Order::StartAgain { hard } => return Some(self.start_again(hard).await),
+            Order::Found => return Some(self.found_own_cluster().await),
+        }
+        None
+    }
+
+    fn pass_on(&self, order: RoleOrder) {
+        if self.stream.orders.send(order).is_err() {
+            tracing::error!("{}", ended());
+        }
+    }
+
+    fn begin(&self, job: Job, work: Work) {
+        let group = self.group.clone();
+        match work {
+            Work::Propose(change) => {
+                self.report(job, async move { Done::Decided(group.propose(change).await) })
+            }
+            Work::AskWhetherForgotten => {
+                self.report(job, async move { Done::Forgotten(group.was_forgotten().await) })
+            }
+            Work::Probe(node) => {
+                let (me, bus) = (self.me.identity(), self.book.bus_of(node));
+                self.report(job, async move {
+                    let Some(bus) = bus else { return Done::Probed(None) };
+                    let connected = connect(&me, bus, FrameKind::Metadata, Some(node)).await;
+                    Done::Probed(connected.ok().map(|(connection, _)| connection.start))
+                });
+            }
+            Work::CloseSlots => {
+                let ((done, are_closed), store) = (oneshot::channel(), self.store.clone());
+                self.pass_on(RoleOrder::CloseSlots { done });
+                self.report(job, async move {
+                    if are_closed.await.is_err() {
+                        return Done::Failed(ended().to_string());
+                    }
+                    let looked = platform::spawn_blocking(move || contents(&store)).await;
+                    looked.map_or_else(|error| Done::Failed(error.to_string()), Done::SlotsClosed)
+                });
+            }
+        }
+    }
+
+    fn report(&self, job: Job, work: impl Future<Output = Done> + Send + 'static) {
+        let result_sender = self.result_sender.clone();
+        platform::spawn(async move { result_sender.send(TaskResult::Done(job, work.await)).ok() });
+    }
+}
+
+/// What closed slots hold. No move begins while they are closed. Each is looked at, because the total of all
+/// keys lacks those of slots that have only just arrived.
+pub(super) fn contents(store: &Store) -> SlotContents {
+    let any = |is_so: fn(&Slot) -> bool| SlotId::all().any(|id| store.slots().with(id, |slot| is_so(slot)));
+    SlotContents {
+        are_moving: any(|slot| slot.move_state() != MoveState::None),
+        hold_keys: any(Slot::holds_keys),
+    }
+}
