@@ -9,10 +9,18 @@ use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
 
-use crate::blocked_client::BlockedClient;
 use crate::command_table::RowNumber;
 use crate::mailbox::Mailbox;
 use crate::platform::{self, SocketObserver};
+
+/// The wait of a blocked client, as CLIENT UNBLOCK ends it.
+pub trait Unblock: Send + Sync + std::fmt::Debug {
+    /// Ends it as its timeout would; `false`: the client no longer waits, or is being served.
+    fn time_out(&self) -> bool;
+
+    /// Ends it with this reply; `false` as above.
+    fn end_with(&self, bytes: Vec<u8>) -> bool;
+}
 
 /// The part of a client's state that other tasks may see. Most of it is written by the client's own task.
 #[derive(Debug)]
@@ -62,7 +70,7 @@ pub struct ClientInfo {
     /// The client's wait for replicas (WAIT), if there is one.
     pub replica_wait: ReplicaWait,
     /// Its wait for something to take, while it is blocked (BLPOP …).
-    pub blocked: Mutex<Option<Arc<BlockedClient>>>,
+    pub blocked: Mutex<Option<Arc<dyn Unblock>>>,
     /// How many channels and patterns it is subscribed to, by
     /// [`SubscriptionKind`](crate::pubsub::SubscriptionKind).
     pub subscription_counts: [AtomicUsize; 3],

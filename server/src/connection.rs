@@ -18,14 +18,14 @@ use bytes::BufMut;
 use holdfast_ids::Lsn;
 use tokio::io::AsyncReadExt;
 
-use crate::blocked_client::Answer;
+use crate::blocking::Answer;
+use crate::blocking::BlockedRequest;
 use crate::config::Config;
-use crate::execute::{Delay, LaterReply};
 use crate::platform::sabotage::{self, Switch};
 use crate::platform::{self, ClientStream, OwnedReadHalf};
 use crate::reply_gate::{Outlet, Output};
+use crate::request::{Delay, LaterReply};
 use crate::resp::RequestParser;
-use crate::serve_blocked::BlockedRequest;
 use crate::session::{ReplyMode, Session};
 use crate::worker::{ConnectedClient, Worker};
 
@@ -184,17 +184,15 @@ impl Connection {
                     let Some(answer) = self.while_connected(reply, ends_with_client).await? else {
                         return Ok(false);
                     };
-                    let Answer { bytes, lsn, truncations } = answer;
-                    if lsn > Lsn::ZERO
-                        && self.worker.node.store.log().positions().truncations() != truncations
-                    {
+                    let Answer { bytes, point } = answer;
+                    if point.lsn > Lsn::ZERO && self.worker.node.store.log().positions().has_dropped(point) {
                         return Err(disconnected());
                     }
                     self.worker.node.stats.count_late_reply(row, &bytes);
                     if is_wanted {
                         let mut output = self.outlet.output.borrow_mut();
                         output.bytes.extend_from_slice(&bytes);
-                        output.gate(lsn);
+                        output.gate(point.lsn);
                     }
                 }
                 StopReason::Blocked(mut waiting, length) => {
@@ -205,7 +203,7 @@ impl Connection {
                         Some(answer) => {
                             self.unread.run(length);
                             // Checked here once. The gate itself notices later truncations of the log.
-                            if self.worker.node.store.log().positions().truncations() != answer.truncations {
+                            if self.worker.node.store.log().positions().has_dropped(answer.point) {
                                 return Err(disconnected());
                             }
                             waiting.count_error(&answer.bytes);
@@ -213,7 +211,7 @@ impl Connection {
                                 let mut output = self.outlet.output.borrow_mut();
                                 output.bytes.extend_from_slice(&answer.bytes);
                                 let is_ungated = sabotage::is_on(Switch::BlockedClientsNotGated);
-                                output.gate(if is_ungated { Lsn::ZERO } else { answer.lsn });
+                                output.gate(if is_ungated { Lsn::ZERO } else { answer.point.lsn });
                                 self.worker.gate.submit_first(&self.outlet);
                             }
                         }

@@ -1,12 +1,12 @@
 //! How each command is run, and by which function.
 
 use Handler::{
-    AllSlots, Blocking, Data, Durable, Fenced, Migrate, Node, NodeSlotBySlot, Partition, Patterns, Plain,
-    Script, SlotBySlot, Transaction,
+    AllSlots, Blocking, Data, Durable, Fenced, Migrate, Node, NodeSlotBySlot, Patterns, Plain, Script,
+    SlotBySlot, Transaction,
 };
 
+use crate::blocking::BlockingCommand;
 use crate::command_table::{CommandId, Flag};
-use crate::commands::blocking::BlockingCommand;
 use crate::commands::context::{DataHandler, NodeHandler};
 use crate::commands::{
     acl, bits, checkpoints, client, cluster, command, config, connection, debug, geo, hashes, hyperloglog,
@@ -52,10 +52,7 @@ pub enum Handler {
     /// Run by `migrate.rs`: reads its keys under the locks of their slots, and deletes them when another
     /// server has answered.
     Migrate,
-    /// HF.ZPARTITION and HF.ZRESTORE, run by `partitioned`: check the key under the lock of its slot, and
-    /// then ask other nodes.
-    Partition,
-    /// Run by `execute.rs` itself: the commands of transactions.
+    /// Run by `request` itself: the commands of transactions.
     Transaction,
 }
 
@@ -70,7 +67,6 @@ impl Handler {
                 | Self::Fenced
                 | Self::Blocking(_)
                 | Self::Migrate
-                | Self::Partition
         )
     }
 

@@ -12,7 +12,7 @@ use crate::config::{Config, MaxmemoryPolicy};
 use crate::key_events::Recorder;
 use crate::node::Node;
 use crate::partitioned_set::is_partitioned;
-use crate::{platform, serve_blocked};
+use crate::{blocking, platform};
 
 /// Keys sampled for each one that is evicted (Redis: `maxmemory-samples`).
 const SAMPLES: usize = 5;
@@ -95,20 +95,13 @@ fn evict_one(
     if let Some(events) = events {
         data.set_listener(events);
     }
-    let truncations = data.truncations();
     // Another worker may have evicted it first. Then the next check says whether there is room.
     let bytes = data.keyspace(&key).memory_usage(&key, now_ms).filter(|_| data.may_change());
     if bytes.is_some() {
         data.mutate(&Mutation::Delete { key: (&*key).into(), reason: DeleteReason::Evicted });
         node.stats.evicted_keys.add(1);
     }
-    let served = serve_blocked::serve(&mut data);
-    let committed = data.commit();
-    served.finish(node, &committed, scratch, now_ms);
-    let lsn = committed.ok()?;
-    if let Some(events) = events {
-        node.key_event_queue.push(lsn, truncations, events.take());
-    }
+    blocking::commit_and_serve(node, data, events).ok()?;
     Some(bytes.unwrap_or(0))
 }
 

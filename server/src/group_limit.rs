@@ -4,11 +4,11 @@
 use holdfast_ids::SlotId;
 use holdfast_storage::slots::LockedSlots;
 
+use crate::call::Call;
 use crate::command_table::errors::{CommandError, CommandResult};
-use crate::command_table::{CommandSpec, Flag, keys};
+use crate::command_table::{CommandSpec, Flag};
 use crate::config::Config;
 use crate::node::Node;
-use crate::resp::Arguments;
 
 /// Most bytes of records, besides what the request itself has.
 const RECORD_BYTES_MAX: usize = 512 << 20;
@@ -73,15 +73,9 @@ impl GroupLimit {
 
     /// Counts the memory of what a command has changed, so that the next command's check sees it.
     #[inline]
-    pub fn count(
-        self,
-        data: &mut LockedSlots<'_>,
-        spec: &'static CommandSpec,
-        words: Arguments<'_>,
-        config: &Config,
-    ) {
-        if config.maxmemory > 0 && spec.has(Flag::Write) {
-            data.count_memory(keys::key_indexes_with_spec(spec, words).map(|key| SlotId::of_key(words[key])));
+    pub fn count(self, data: &mut LockedSlots<'_>, call: &Call<'_>, config: &Config) {
+        if config.maxmemory > 0 && call.spec.has(Flag::Write) {
+            data.count_memory(call.keys().map(SlotId::of_key));
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::client_memory;
 use crate::config::MaxmemoryPolicy;
 use crate::key_events::Recorder;
 use crate::node::Node;
-use crate::{eviction, platform, serve_blocked};
+use crate::{blocking, eviction, platform};
 
 /// Time between two searches for expired keys (Redis: 10 Hz).
 const EXPIRY_PERIOD_MS: u64 = 100;
@@ -70,7 +70,6 @@ fn expire_for_a_while(node: &Node, scratch: &mut Scratch, first: u16, due: &mut 
             if let Some(events) = &events {
                 data.set_listener(events);
             }
-            let truncations = data.truncations();
             due.clear();
             data.select(database);
             data.take_expired(id, EXPIRY_BATCH, due);
@@ -86,13 +85,7 @@ fn expire_for_a_while(node: &Node, scratch: &mut Scratch, first: u16, due: &mut 
             }
             let is_more_due = data.visit(id, |keys| keys.is_due(now_ms));
             // A client that is blocked in XREADGROUP is notified when its stream has expired.
-            let served = serve_blocked::serve(&mut data);
-            let committed = data.commit();
-            served.finish(node, &committed, scratch, now_ms);
-            if let (Some(events), Ok(lsn)) = (&events, &committed) {
-                node.key_event_queue.push(*lsn, truncations, events.take());
-            }
-            match committed {
+            match blocking::commit_and_serve(node, data, events.as_ref()) {
                 Ok(lsn) => newest_lsn = newest_lsn.max(Some(lsn)),
                 // The log keeps the error. Every command that writes is answered with it.
                 Err(_) => return slot,

@@ -3,8 +3,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use holdfast_ids::Lsn;
 use holdfast_replication::Published;
+use holdfast_storage::log::ReplyPoint;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -27,9 +27,8 @@ impl Publication {
     }
 }
 
-/// The LSN that must be safe before the message is sent, how often the log had been truncated when it was
-/// written, and the message.
-pub type QueuedPublication = (Lsn, u64, Publication);
+/// A message, and the part of the log that it tells of.
+pub type QueuedPublication = (ReplyPoint, Publication);
 
 /// The waiting messages of one node.
 #[derive(Default)]
@@ -44,8 +43,8 @@ impl KeyEventQueue {
         self.worker.set(wake.clone()).is_ok()
     }
 
-    /// Adds messages, which may be sent when the log is safe up to `lsn`.
-    pub fn push(&self, lsn: Lsn, truncations: u64, publications: Vec<Publication>) {
+    /// Adds messages, which may be sent when the log is safe up to `point`.
+    pub fn push(&self, point: ReplyPoint, publications: Vec<Publication>) {
         if publications.is_empty() {
             return;
         }
@@ -54,7 +53,7 @@ impl KeyEventQueue {
         if room < publications.len() {
             tracing::warn!("messages about keys are lost: more than {QUEUED_MAX} wait for the log");
         }
-        queued.extend(publications.into_iter().take(room).map(|publication| (lsn, truncations, publication)));
+        queued.extend(publications.into_iter().take(room).map(|publication| (point, publication)));
         drop(queued);
         if let Some(worker) = self.worker.get() {
             worker.notify_one();

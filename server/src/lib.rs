@@ -26,8 +26,6 @@ pub mod secrets;
 pub mod logging;
 /// Counters that INFO shows.
 pub mod stats;
-/// Clients that are blocked until there is something to take.
-pub mod blocked_client;
 /// Messages that wait for a client's own task.
 pub mod mailbox;
 /// The connected clients.
@@ -70,30 +68,28 @@ pub mod monitors;
 pub mod route;
 /// The node: state that all workers share.
 pub mod node;
+/// Clients that are blocked until there is something to take.
+pub mod blocking;
 /// The handlers of the commands.
 pub mod commands;
 /// Finds the handler of a command.
 pub mod dispatch;
-/// One command under the locks of its slots.
-pub mod invoke;
+/// One command with its arguments, and how it runs under the locks of its slots.
+pub mod call;
 /// Limits what the commands of one transaction or script add together.
 pub mod group_limit;
 /// Runs Lua scripts and functions.
 pub mod scripting;
-/// Serves blocked clients.
-pub mod serve_blocked;
 /// Eviction of keys above `maxmemory`.
 pub mod eviction;
 /// MIGRATE: sends keys to another server.
 pub mod migrate;
-/// Partitioned sorted sets: asks the masters of their parts, and makes one reply of the answers.
-pub mod partitioned;
 /// Sends replies in order, and holds each back until the log has what it shows.
 pub mod reply_gate;
-/// Runs one request: checks it, locks its slots, calls its handler, logs its changes.
-pub mod execute;
-/// Runs what other nodes ask of the parts of partitioned sorted sets that this node has.
-pub mod part_server;
+/// The one path of a request: admitted, slots locked, called, committed, gated.
+pub mod request;
+/// Partitioned sorted sets. Only `worker_loop` names this module.
+pub mod partitioned;
 /// What a worker lends to its connections.
 pub mod worker;
 /// One client's connection.

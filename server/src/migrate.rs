@@ -18,22 +18,22 @@ use std::sync::atomic::Ordering;
 use holdfast_cluster::view::Owner;
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use holdfast_storage::log::AppendError;
+use holdfast_storage::log::ReplyPoint;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::redis_payload;
 use holdfast_storage::slots::Scratch;
-use holdfast_storage::watch::WatchFlag;
+use holdfast_storage::slots::WatchFlag;
 
-use crate::blocked_client::Answer;
+use crate::blocking::{self, Answer};
 use crate::command_table::arguments::{OptionReader, integer};
 use crate::command_table::{CommandError, CommandId, keys};
 use crate::commands::cluster::moves;
+use crate::commands::context::whole;
 use crate::commands::context::{CommandResult, DataContext, Next, encoded};
 use crate::key_events::Recorder;
 use crate::node::Node;
-use crate::partitioned_set::is_partitioned;
 use crate::platform;
 use crate::resp::{Arguments, Protocol};
-use crate::serve_blocked;
 use crate::session::Session;
 
 use target::{Address, Target};
@@ -111,7 +111,7 @@ struct Migration {
     database: DatabaseId,
     entries: Vec<KeyToSend>,
     /// What the payloads show: the LSN, and how often the log had been truncated by then.
-    shown: (Lsn, u64),
+    shown: ReplyPoint,
     /// Bytes of all payloads when they were made.
     bytes: usize,
     /// [`Self::finish`] has deleted the keys that were taken.
@@ -152,14 +152,10 @@ pub fn command(
     {
         return Ok(moved);
     }
-    let mut keys = keys::key_indexes(CommandId::Migrate, arguments);
-    if keys.any(|index| is_partitioned(data.peek(arguments[index]))) {
-        return Err(CommandError::Partitioned);
-    }
     let mut entries = Vec::new();
     for index in keys::key_indexes(CommandId::Migrate, arguments) {
         let key = arguments[index];
-        let value = data.get(key);
+        let value = whole(data.get(key))?;
         let Some(payload) = value.and_then(|value| redis_payload::write(value, data.now_ms())) else {
             continue;
         };
@@ -189,7 +185,7 @@ pub fn command(
         request,
         database: data.database(),
         entries,
-        shown: (data.newest_lsn(), data.truncations()),
+        shown: data.reply_point(),
         bytes,
         is_finished: false,
     };
@@ -269,18 +265,16 @@ impl Migration {
     /// may see, not a change that a failover could take back.
     async fn until_acknowledged(&self) -> CommandResult {
         const CHECK_PERIOD_MS: u64 = 1;
-        let (log, (lsn, truncations)) = (self.node.store.log(), self.shown);
+        let (log, ReplyPoint { lsn, era }) = (self.node.store.log(), self.shown);
         // If this fails, the position does not move, and the wait below times out.
         let _tried = log.submit(lsn);
         let is_reached = async {
-            while log.positions().reached(self.node.ack_level()) < lsn
-                && log.positions().truncations() == truncations
-            {
+            while log.positions().reached(self.node.ack_level()) < lsn && log.positions().era() == era {
                 platform::sleep_ms(CHECK_PERIOD_MS).await;
             }
         };
         let in_time = platform::within_ms(self.request.address.timeout_ms, is_reached).await;
-        if in_time.is_none() || log.positions().truncations() != truncations {
+        if in_time.is_none() || log.positions().era() != era {
             let text =
                 "ERR the keys were changed just now, and that is not acknowledged yet; nothing was sent";
             return Err(CommandError::Text(text.into()));
@@ -309,7 +303,6 @@ impl Migration {
     /// Deletes the keys that were taken, and makes the client's answer.
     fn finish(&mut self, sent: CommandResult) -> Answer {
         self.is_finished = true;
-        let (_, truncations) = self.shown;
         let (mut lsn, mut result) = (Lsn::ZERO, sent);
         if !self.request.copies {
             let (mut scratch, mut kept) = (Scratch::default(), 0);
@@ -332,7 +325,7 @@ impl Migration {
             Ok(()) => reply.ok(),
             Err(error) => reply.error(&error),
         });
-        Answer { bytes, lsn, truncations }
+        Answer { bytes, point: ReplyPoint { lsn, ..self.shown } }
     }
 
     /// Deletes a key that the other server has, and returns the LSN that the answer must wait for. `None`:
@@ -346,7 +339,7 @@ impl Migration {
         if let Some(events) = &events {
             data.set_listener(events);
         }
-        let truncations = data.truncations();
+        let era = data.era();
         let slot = SlotId::of_key(&entry.key);
         if node.cluster.as_ref().is_some_and(|cluster| !matches!(cluster.view().owner(slot), Owner::Me(_))) {
             // The key has moved to another shard with its slot.
@@ -359,19 +352,12 @@ impl Migration {
             let is_gone = has_expired || !entry.has_changed.load(Ordering::Acquire);
             return Ok(is_gone.then(|| data.newest_lsn()));
         }
-        if !data.may_change() || truncations != self.shown.1 || entry.has_changed.load(Ordering::Acquire) {
+        if !data.may_change() || era != self.shown.era || entry.has_changed.load(Ordering::Acquire) {
             return Ok(None);
         }
         node.tracking.begin_request(self.client);
         data.mutate(&Mutation::Delete { key: (&*entry.key).into(), reason: DeleteReason::Command });
-        let served = serve_blocked::serve(&mut data);
-        let committed = data.commit();
-        served.finish(node, &committed, scratch, now_ms);
-        let lsn = committed?;
-        if let Some(events) = &events {
-            node.key_event_queue.push(lsn, truncations, events.take());
-        }
-        Ok(Some(lsn))
+        blocking::commit_and_serve(node, data, events.as_ref()).map(Some)
     }
 }
 

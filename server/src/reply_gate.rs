@@ -98,9 +98,8 @@ pub struct ReplyGate {
     held_outlets: RefCell<BinaryHeap<Reverse<HeldOutlet>>>,
     /// Notified by the worker's connections when they submit output, and by the log when a position moves.
     wake: Arc<Notify>,
-    /// [`Positions::truncations`](holdfast_storage::log::Positions::truncations) when the held replies were
-    /// made.
-    truncations: Cell<u64>,
+    /// The log's era when the held replies were made.
+    era: Cell<u64>,
     /// Buffers for output, which are lent to connections that have some.
     spares: RefCell<Vec<Vec<u8>>>,
 }
@@ -120,7 +119,7 @@ impl ReplyGate {
             submitted: RefCell::default(),
             held_outlets: RefCell::default(),
             wake: Arc::default(),
-            truncations: Cell::default(),
+            era: Cell::default(),
             spares: RefCell::default(),
         }
     }
@@ -132,7 +131,7 @@ impl ReplyGate {
 
     /// From now on replies wait for this log.
     pub fn follow(&self, log: &Log) {
-        self.truncations.set(log.positions().truncations());
+        self.era.set(log.positions().era());
     }
 
     /// Lends a buffer to a connection's output, unless it has one.
@@ -216,8 +215,8 @@ impl ReplyGate {
         let reached = log.positions().reached(level);
         // Read after the position. A truncation counts itself before it moves the positions, so a position
         // from after it is never taken for one from before.
-        let truncations = log.positions().truncations();
-        if self.truncations.replace(truncations) != truncations {
+        let era = log.positions().era();
+        if self.era.replace(era) != era {
             // What the replies show was taken back: this node was no longer the master when it logged it.
             submitted.retain(|outlet| {
                 let shows_data = outlet.output.borrow().gates.iter().any(|&(_, lsn)| lsn > Lsn::ZERO);

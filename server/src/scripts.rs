@@ -346,14 +346,15 @@ impl Scripts {
 
     /// Begins a script. It may run for `limit_ms`, the value of `busy-reply-threshold`; 0: without limit.
     pub fn begin(&self, limit_ms: u64, kind: CodeKind) -> RunningGuard<'_> {
-        self.begin_with_limit((limit_ms, "busy-reply-threshold"), kind)
+        self.begin_with_limit(limit_ms, "busy-reply-threshold", kind)
     }
 
     /// Begins a script. It may run for `limit_ms` milliseconds (0: without limit), which the setting
     /// `limit_setting` says.
     pub fn begin_with_limit(
         &self,
-        (limit_ms, limit_setting): (u64, &'static str),
+        limit_ms: u64,
+        limit_setting: &'static str,
         kind: CodeKind,
     ) -> RunningGuard<'_> {
         let (began_ms, stage) = (platform::monotonic_ms(), AtomicU8::new(READS));

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use foldhash::HashSet;
 use holdfast_ids::{DatabaseId, Lsn};
 use holdfast_storage::slots::Slots;
-use holdfast_storage::watch::WatchFlag;
+use holdfast_storage::slots::WatchFlag;
 
 use crate::clients::{ClientInfo, memory_of_name};
 use crate::command_table::errors::CommandResult;

@@ -15,9 +15,9 @@ use tokio::sync::mpsc;
 
 use crate::commands::testing::Reply;
 use crate::config::{Invocation, SharedConfig};
-use crate::execute::{Outcome, RunScratch, run_request};
 use crate::node::{BusParts, Node};
 use crate::reply_gate::Output;
+use crate::request::{Outcome, RunScratch, run_request};
 use crate::session::Session;
 use crate::{platform, start};
 
@@ -92,8 +92,15 @@ impl TestNode {
 
     /// A cluster of this node alone. It serves all slots.
     pub fn cluster() -> Self {
+        Self::cluster_with(&[])
+    }
+
+    /// The same, with more options.
+    pub fn cluster_with(options: &[&str]) -> Self {
         let (port, bus_port) = (free_port().to_string(), free_port().to_string());
-        let this = Self::open(&["--port", &port, "--cluster-port", &bus_port, "--cluster-enabled", "yes"]);
+        let this = Self::open(
+            &[&["--port", &port, "--cluster-port", &bus_port, "--cluster-enabled", "yes"], options].concat(),
+        );
         let slots =
             vec![SlotRange { first: SlotId::all().next().unwrap(), last: SlotId::all().last().unwrap() }];
         let me = this.peers().view().routes.me;
@@ -136,8 +143,10 @@ impl TestNode {
 pub struct TestClient {
     /// Its state.
     pub session: Session,
-    scratch: RunScratch,
-    output: Output,
+    /// What a worker would lend it.
+    pub scratch: RunScratch,
+    /// What the last request has written.
+    pub output: Output,
     node: Arc<Node>,
 }
 

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use holdfast_replication::links::connect::BusConnection;
 
 use crate::clients::ClientInfo;
-use crate::execute::RunScratch;
 use crate::node::Node;
 use crate::platform;
 use crate::reply_gate::ReplyGate;
+use crate::request::RunScratch;
 
 /// A connection on its way to its worker.
 pub enum Accepted {

@@ -5,42 +5,32 @@
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::LocalSet;
 
 use crate::connection;
-use crate::execute::RunScratch;
 use crate::node::Node;
-use crate::part_server::PartServer;
-use crate::partitioned::delete_ended_sets;
 use crate::platform::{self, BatchSender};
 use crate::reply_gate::ReplyGate;
+use crate::request::RunScratch;
 use crate::worker::{Accepted, Worker};
 
 /// Runs a worker until the node shuts down, which closes `accepted`.
 pub async fn run(node: Arc<Node>, mut accepted: UnboundedReceiver<Accepted>) {
-    let parts = PartServer::new(node.clone());
-    let scratch = RunScratch::new(&node);
-    let entrance = scratch.entrance.clone();
-    entrance.set_own_parts(parts.clone());
-    let scratch = RefCell::new(scratch);
+    let scratch = RefCell::new(RunScratch::new(&node));
     let gate = ReplyGate::new(batch_sender(&node));
     let worker = Rc::new(Worker { node, gate, scratch, input: RefCell::default() });
     let local = LocalSet::new();
     local
         .run_until(async {
             let gate = tokio::task::spawn_local(release_replies(worker.clone()));
-            if worker.node.cluster.is_some() && !worker.node.deletes_ended_sets.swap(true, Ordering::Relaxed)
-            {
-                tokio::task::spawn_local(delete_ended_sets(worker.node.clone(), entrance));
-            }
+            crate::partitioned::hook_into(&worker.node, &mut worker.scratch.borrow_mut());
             while let Some(accepted) = accepted.recv().await {
                 let (stream, client) = match accepted {
                     Accepted::Client { stream, client } => (stream, client),
                     Accepted::Node(connection) => {
-                        tokio::task::spawn_local(parts.clone().serve(*connection));
+                        worker.scratch.borrow().serve_node(*connection);
                         continue;
                     }
                 };
@@ -87,10 +77,10 @@ async fn release_replies(worker: Rc<Worker>) {
     loop {
         wake.notified().await;
         if takes_key_events {
-            for (lsn, truncations, publication) in worker.node.key_event_queue.take() {
+            for (point, publication) in worker.node.key_event_queue.take() {
                 // The log was truncated since: the change that the message tells of may have been taken back.
-                if truncations == store.log().positions().truncations() {
-                    worker.gate.hold_message(lsn, publication, Weak::new());
+                if !store.log().positions().has_dropped(point) {
+                    worker.gate.hold_message(point.lsn, publication, Weak::new());
                 }
             }
         }

@@ -28,8 +28,6 @@ pub mod log;
 pub mod redis_payload;
 /// The changes of one command in one slot, encoded as log records.
 mod slot_records;
-/// Clients that watch a key or are blocked on it.
-pub mod watch;
 /// Copies a slot as of one moment, step by step, while commands change it.
 mod slot_copy;
 /// FORMAT: notes that a slot has because it moves between shards.

@@ -18,7 +18,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 
 use crate::nodes::{NodeClient, parse_address};
-use crate::print::print_line;
+use crate::print::{counted, print_line};
 use connections::{Source, Target, longest_argument};
 use copy::{Copier, Counts};
 use partitioned::{Outcome, copy_parts};
@@ -79,7 +79,7 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
             parts = copy_parts(&mut source, &mut target, &arguments.pattern, arguments.replace)?;
         }
     }
-    print_line(format!("{} keys copied from {from} to {to}", counts.copied));
+    print_line(format!("{} copied from {from} to {to}", counted(counts.copied, "key")));
     if counts.kept > 0 {
         print_line(format!(
             "{} keys were there already and were not changed (--replace overwrites them)",

@@ -140,7 +140,8 @@ impl Registry {
             Change::AssignSlots { node, slots } => self.assign(*node, slots),
             Change::UnassignSlots { slots } => self.unassign(slots),
             Change::MoveSlots { slots, from, source, to, target } => {
-                self.move_slots(slots, (*from, source), (*to, target))
+                let source = slots::ShardState { shard: *from, expected: source };
+                self.move_slots(slots, source, slots::ShardState { shard: *to, expected: target })
             }
             Change::FlushSlots { node } => self.flush(*node),
             Change::Replicate { node, master, node_is_empty } => {

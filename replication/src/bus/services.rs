@@ -67,13 +67,12 @@ impl Services {
             .shard_of(me)
             .is_some_and(|(shard, register)| Some(shard) == owner && register.master == me);
         let (moved, has_moved) = oneshot::channel();
-        let MoveRequest { name, slots, to } = request;
         if is_mine {
-            let order = MoveOrder::new(context, name, slots, to, Some(moved));
+            let order = MoveOrder::new(context, request, Some(moved));
             // If the task that gives slots away has ended, this fails, and `has_moved` ends with an error.
             self.moves.send((order, *context.cancellations.borrow())).ok();
         } else {
-            let owner_answer = transfer::ask_owner(context.clone(), name, slots, to);
+            let owner_answer = transfer::ask_owner(context.clone(), request);
             self.thread.enter(|| platform::spawn(async move { moved.send(owner_answer.await).ok() }));
         }
         let Some(answer) = answer else { return };

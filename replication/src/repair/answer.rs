@@ -49,7 +49,7 @@ pub fn answer(
 ) -> Result<Message<'static>, AnswerError> {
     let (description, from) = LogDescription::read(question).ok_or(AnswerError::NotAQuestion)?;
     let log = store.log();
-    let truncations = log.positions().truncations();
+    let era = log.positions().era();
     let mine = LogDescription::of(store);
     if mine.shard != description.shard {
         return Err(AnswerError::OtherShard(mine.shard));
@@ -79,7 +79,7 @@ pub fn answer(
         };
     }
     bytes.truncate(whole_records(&bytes, same.since(from)));
-    if log.positions().truncations() != truncations || store.shard_id() != description.shard {
+    if log.positions().era() != era || store.shard_id() != description.shard {
         return Err(AnswerError::Truncated);
     }
     if bytes.is_empty() {

@@ -130,6 +130,7 @@ impl Follower {
             copy: None,
             applying: None,
             last_logged: None,
+            began_ms: platform::now_ms(),
             failed_copies: 0,
         };
         Self { stop, task: platform::spawn(task.run()) }
@@ -162,6 +163,8 @@ struct FollowTask {
     applying: Option<Applying>,
     /// The error that was logged last. The same error is not logged again as a warning.
     last_logged: Option<String>,
+    /// When this node was told to follow this master.
+    began_ms: u64,
     /// Copies that have failed since the last one was complete.
     failed_copies: u32,
 }
@@ -248,8 +251,12 @@ impl FollowTask {
     }
 
     fn log_error(&mut self, error: &FollowError) {
+        /// The master may learn of its role this much later than its replica.
+        const SETTLING_MS: u64 = 1000;
         let text = error.to_string();
-        if self.last_logged.as_ref() == Some(&text) {
+        let is_early =
+            matches!(error, FollowError::Peer(_)) && platform::now_ms() < self.began_ms + SETTLING_MS;
+        if is_early || self.last_logged.as_ref() == Some(&text) {
             tracing::debug!(master = %self.target.master, error = text, "the master is not followed");
         } else {
             tracing::warn!(master = %self.target.master, error = text, "the master is not followed; tried again");

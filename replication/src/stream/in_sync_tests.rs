@@ -55,7 +55,7 @@ impl Node {
 
     async fn closes_for_reset(&self) {
         let (done, are_closed) = tokio::sync::oneshot::channel();
-        self.orders.send(RoleOrder::CloseForReset { done }).unwrap();
+        self.orders.send(RoleOrder::CloseSlots { done }).unwrap();
         are_closed.await.unwrap();
     }
 }

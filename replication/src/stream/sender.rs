@@ -141,7 +141,7 @@ impl Sender {
             }
         };
         let BusConnection { mut reader, mut writer, .. } = connection;
-        let error = match self.serve_until_error((peer, from), &mut reader, &mut writer).await {
+        let error = match self.serve_until_error(peer, from, &mut reader, &mut writer).await {
             Ok(never) => match never {},
             Err(error) => error,
         };
@@ -149,6 +149,10 @@ impl Sender {
             SendError::Answered => return,
             SendError::Peer(PeerError::Ended | PeerError::Frame(_)) => {
                 tracing::info!(replica = %peer, %error, "a replica left")
+            }
+            // Part of every change of roles. If it lasts, the replica warns.
+            SendError::NotMaster => {
+                tracing::debug!(replica = %peer, %error, "the log stream to a replica ends")
             }
             _ if self.is_new_refusal(peer, &error) => {
                 tracing::warn!(replica = %peer, %error, "the log stream to a replica ends")
@@ -168,7 +172,8 @@ impl Sender {
 
     async fn serve_until_error(
         &self,
-        (peer, address): (NodeId, SocketAddr),
+        peer: NodeId,
+        address: SocketAddr,
         reader: &mut BusReader,
         writer: &mut BusWriter,
     ) -> Result<std::convert::Infallible, SendError> {
@@ -191,7 +196,7 @@ impl Sender {
         };
         let mastership = (*self.mastership.borrow())
             .filter(|mastership| mastership.shard.0 == *shard)
-            .ok_or_else(|| SendError::Refused("this node is not the master of that shard".to_owned()))?;
+            .ok_or(SendError::NotMaster)?;
         if mastership.epoch < Epoch(fence) {
             let (mine, theirs) = (mastership.epoch, fence);
             return Err(SendError::Refused(format!(
@@ -205,7 +210,7 @@ impl Sender {
             first_lsn: Lsn(first_lsn),
             end: LogPoint { epoch: Epoch(end_epoch), lsn: Lsn(end_lsn) },
         };
-        let stream = Stream { sender: self, peer, mastership, truncations: self.truncations() };
+        let stream = Stream { sender: self, peer, mastership, era: self.era() };
         let (connection, from) = stream.negotiate(&theirs, copy, writer).await?;
         self.logged_refusals.lock().remove(&peer);
         let _streaming = StreamingGuard::begin(self.member.store.log());
@@ -218,8 +223,8 @@ impl Sender {
         result
     }
 
-    fn truncations(&self) -> u64 {
-        self.member.store.log().positions().truncations()
+    fn era(&self) -> u64 {
+        self.member.store.log().positions().era()
     }
 
     /// Sends another member the bytes that are damaged in its log, as far as this node has them.
@@ -290,7 +295,7 @@ struct Stream<'a> {
     sender: &'a Sender,
     peer: NodeId,
     mastership: Mastership,
-    truncations: u64,
+    era: u64,
 }
 
 /// While this exists, the log is written as soon as there is something to write.
@@ -326,7 +331,7 @@ impl Stream<'_> {
     fn check_still_master(&self) -> Result<(), SendError> {
         if *self.sender.mastership.borrow() != Some(self.mastership) {
             Err(SendError::NotMaster)
-        } else if self.sender.truncations() != self.truncations {
+        } else if self.sender.era() != self.era {
             Err(SendError::Truncated)
         } else {
             Ok(())

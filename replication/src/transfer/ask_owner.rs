@@ -9,7 +9,7 @@ use crate::links::connect::{BusConnection, connect};
 use crate::links::peer_error::{PeerError, next_body};
 use crate::platform;
 use crate::requests::RequestFailure;
-use crate::status::moves::{MoveName, MoveStage, SlotMove};
+use crate::status::moves::{MoveName, MoveRequest, MoveStage, SlotMove};
 use crate::wire::frame::FrameKind;
 use crate::wire::slot_transfer::Message;
 
@@ -24,10 +24,9 @@ const DECISION_DELAY_MS_MAX: u64 = 2000;
 /// The future's, when the slots have not moved.
 pub fn ask_owner(
     context: Arc<MoveContext>,
-    name: MoveName,
-    slots: Vec<SlotRange>,
-    to: NodeId,
+    request: MoveRequest,
 ) -> impl Future<Output = Result<(), RequestFailure>> {
+    let MoveRequest { name, slots, to } = request;
     let registry = context.registry();
     let owner = slots.first().and_then(|range| registry.slots.owner(range.first));
     let master = owner.and_then(|shard| registry.shards.get(&shard)).map(|register| register.master);
@@ -64,7 +63,7 @@ async fn move_slots(
     if owner != target {
         let master = registry.shards.get(&owner).map(|register| register.master);
         let master = master.ok_or_else(|| refused("the slots' shard does not exist any more"))?;
-        match request_move(context, master, (name, &slots), to).await {
+        match request_move(context, master, name, &slots, to).await {
             Ok(Answer::Moved) => {}
             Ok(Answer::Cancelled) => return Err(RequestFailure::Cancelled),
             Err(PeerError::Refused(reason)) => {
@@ -90,7 +89,8 @@ enum Answer {
 async fn request_move(
     context: &MoveContext,
     master: NodeId,
-    (name, slots): (MoveName, &[SlotRange]),
+    name: MoveName,
+    slots: &[SlotRange],
     to: NodeId,
 ) -> Result<Answer, PeerError> {
     let address = context.book.bus_of(master).ok_or(PeerError::UnknownAddress)?;

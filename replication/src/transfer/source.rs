@@ -20,7 +20,7 @@ use crate::links::peer_error::{PeerError, next_body};
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 use crate::requests::RequestFailure;
-use crate::status::moves::{MoveName, MoveStage, SlotMove};
+use crate::status::moves::{MoveName, MoveRequest, MoveStage, SlotMove};
 use crate::stream::sender::Mastership;
 use crate::wire::frame::FrameKind;
 use crate::wire::slot_transfer::{Message, Record};
@@ -67,11 +67,10 @@ impl MoveOrder {
     /// gets the result: the slots have moved, or why they have not.
     pub fn new(
         context: &MoveContext,
-        name: MoveName,
-        slots: Vec<SlotRange>,
-        to: NodeId,
+        request: MoveRequest,
         answer: Option<oneshot::Sender<Result<(), RequestFailure>>>,
     ) -> Self {
+        let MoveRequest { name, slots, to } = request;
         let from = context.me.identity().node;
         context.status.moves.add(SlotMove::new(name, true, slots.clone(), from, to));
         Self { name, slots, to, answer }

@@ -110,11 +110,11 @@ pub async fn serve(context: Arc<MoveContext>, connection: BusConnection) {
                 if bytes > left {
                     return Err(TargetError::NoMemory { bytes, left });
                 }
-                receive_slots(&context, (peer, name), (to, slots), (&mut reader, &mut writer)).await
+                receive_slots(&context, peer, name, to, slots, &mut reader, &mut writer).await
             }
             Message::Ask { name, slots, to } => {
                 let name = name.try_into().map_err(|_| invalid("its name is not that of a move"))?;
-                move_for_node(&context, name, (slots, to), &mut writer).await
+                move_for_node(&context, MoveRequest { name, slots, to }, &mut writer).await
             }
             _ => Err(invalid("its first message neither offers nor asks for slots").into()),
         }
@@ -135,11 +135,10 @@ pub async fn serve(context: Arc<MoveContext>, connection: BusConnection) {
 /// Another node asks this one to move slots of its shard to `to`.
 async fn move_for_node(
     context: &MoveContext,
-    name: MoveName,
-    (slots, to): (Vec<SlotRange>, NodeId),
+    request: MoveRequest,
     writer: &mut BusWriter,
 ) -> Result<(), TargetError> {
-    let request = Request::MoveSlots { request: MoveRequest { name, slots, to }, is_waited_for: true };
+    let request = Request::MoveSlots { request, is_waited_for: true };
     let mut answer = pin!(context.requests.send(request));
     let answer = loop {
         match platform::within_ms(context.node_timeout_ms / 4, answer.as_mut()).await {
@@ -157,9 +156,12 @@ async fn move_for_node(
 
 async fn receive_slots(
     context: &MoveContext,
-    (source, name): (NodeId, MoveName),
-    (to, slots): (ShardId, Vec<SlotRange>),
-    (reader, writer): (&mut BusReader, &mut BusWriter),
+    source: NodeId,
+    name: MoveName,
+    to: ShardId,
+    slots: Vec<SlotRange>,
+    reader: &mut BusReader,
+    writer: &mut BusWriter,
 ) -> Result<(), TargetError> {
     let mastership = wait_for_mastership(context, to).await.ok_or(TargetError::NotMaster)?;
     let registry = context.registry();

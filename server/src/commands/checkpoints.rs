@@ -65,7 +65,7 @@ pub fn shutdown(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 
 #[cfg(test)]
 mod tests {
-    use crate::execute::Outcome;
+    use crate::request::Outcome;
     use crate::test_node::TestNode;
 
     #[test]

@@ -356,7 +356,7 @@ fn pause(context: &mut NodeContext<'_, '_, '_>, timeout: &[u8], mode: &[&[u8]]) 
 
 #[cfg(test)]
 mod tests {
-    use crate::execute::Outcome;
+    use crate::request::Outcome;
     use crate::test_node::TestNode;
 
     #[test]

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::{List, LiveHash, Set, SortedSet, Stream, StringRef, ValueRef};
 
-use crate::blocked_client::Answer;
+use crate::blocking::Answer;
 use crate::command_table::errors::CommandError;
 pub use crate::command_table::errors::CommandResult;
 use crate::databases::Databases;
 use crate::node::Node;
-use crate::partitioned_set::is_directory;
+use crate::partitioned_set::{is_directory, is_partitioned};
 use crate::resp::{Arguments, Protocol, ReplyWriter};
 use crate::session::Session;
 
@@ -110,6 +110,15 @@ impl TypedValues for LockedSlots<'_> {
             _ => None,
         })
     }
+}
+
+/// The value, for a command that takes values of any type as a whole: it copies, dumps, sorts or watches
+/// them.
+///
+/// # Errors
+/// [`CommandError::Partitioned`]: the value would only be the directory of the members.
+pub fn whole(value: Option<ValueRef<'_>>) -> CommandResult<Option<ValueRef<'_>>> {
+    if is_partitioned(value) { Err(CommandError::Partitioned) } else { Ok(value) }
 }
 
 fn typed<'v, T>(

@@ -13,8 +13,6 @@ pub mod sampling;
 pub mod scan;
 /// The arguments of LMPOP and ZMPOP.
 pub mod pop_arguments;
-/// What the blocking commands share.
-pub mod blocking;
 /// Replies to HELP.
 pub mod help;
 /// Commands on keys of any type, and on all keys.

@@ -46,6 +46,8 @@ pub struct CommandTester {
     pub gate_lsn: Lsn,
     /// The lookups of keys by the last command.
     pub lookups: Lookups,
+    /// Runs commands that have come to a partitioned sorted set.
+    partitioned: fn(CommandId, &mut DataContext<'_, '_>) -> CommandResult,
 }
 
 impl CommandTester {
@@ -75,7 +77,16 @@ impl CommandTester {
             now_ms: 1_700_000_000_000,
             gate_lsn: Lsn::ZERO,
             lookups: Lookups::default(),
+            partitioned: |_, _| Err(CommandError::Partitioned),
         }
+    }
+
+    /// Lets `partitioned` run the commands that come to a partitioned sorted set.
+    pub fn with_partitioned(
+        self,
+        partitioned: fn(CommandId, &mut DataContext<'_, '_>) -> CommandResult,
+    ) -> Self {
+        Self { partitioned, ..self }
     }
 
     /// Simulates a restart: builds the slots again from the log alone.
@@ -160,7 +171,10 @@ impl CommandTester {
             rng: &mut self.rng,
             databases: DATABASES,
         };
-        let result = run_one(id, &mut context);
+        let result = match run_one(id, &mut context) {
+            Err(CommandError::Partitioned) => (self.partitioned)(id, &mut context),
+            result => result,
+        };
         self.lookups = data.lookups();
         self.gate_lsn = data.commit().expect("the log accepts the record");
         self.log.write_up_to(self.gate_lsn).expect("the log is written");

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use holdfast_ids::Lsn;
 use holdfast_storage::log::LogHealth;
 
 use crate::clients::ClientInfo;
@@ -90,22 +89,22 @@ pub fn waitaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     })))
 }
 
-/// Returns `reply` once the log is on this node's disk up to `lsn`, or an error reply if the log has failed.
-/// If the log is truncated meanwhile, it may never reach `lsn`. Then this returns at once, and the connection
-/// compares `truncations` before it sends the reply.
+/// Returns `reply` once the log is on this node's disk up to `point`, or an error reply if the log has
+/// failed. If the point's era ends meanwhile, this returns at once, and the connection does not send the
+/// reply.
 pub async fn when_durable(
     node: Arc<Node>,
-    (lsn, truncations): (Lsn, u64),
+    point: holdfast_storage::log::ReplyPoint,
     protocol: Protocol,
     reply: Vec<u8>,
 ) -> Vec<u8> {
     let log = node.store.log();
     let mut pauses = Pauses::default();
     // If this fails, the log's health shows it below.
-    let _tried = log.submit(lsn);
+    let _tried = log.submit(point.lsn);
     node.request_sync();
-    while log.positions().durable_lsn() < lsn {
-        if log.positions().truncations() != truncations {
+    while log.positions().durable_lsn() < point.lsn {
+        if log.positions().has_dropped(point) {
             return reply;
         }
         if let unwell @ LogHealth::Poisoned(_) = log.health() {
@@ -133,7 +132,7 @@ async fn wait_until_enough<R>(
 ) -> CommandResult<R> {
     let deadline = deadline_us(timeout_ms);
     let log = node.store.log();
-    let truncations = log.positions().truncations();
+    let era = log.positions().era();
     let mut pauses = Pauses::default();
     client.replica_wait.begin();
     let result = loop {
@@ -147,7 +146,7 @@ async fn wait_until_enough<R>(
             None if is_enough || is_over => break Ok(reached),
             None => {}
         }
-        if node.is_replica() || log.positions().truncations() != truncations {
+        if node.is_replica() || log.positions().era() != era {
             break Err(CommandError::Text(ROLE_CHANGED.into()));
         }
         if let unwell @ LogHealth::Poisoned(_) = log.health() {
@@ -217,8 +216,8 @@ mod tests {
     use holdfast_replication::standalone::STREAM_PORT_OFFSET;
     use holdfast_storage::slots::Scratch;
 
-    use crate::execute::Outcome;
     use crate::platform::within_ms;
+    use crate::request::Outcome;
     use crate::test_node::{TestNode, block_on, free_port};
 
     /// Sends a request that waits for a replica, then this one from another client. Returns how the wait has

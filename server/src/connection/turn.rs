@@ -7,7 +7,7 @@ use holdfast_storage::prefetch_batch::{MemberWords, Members, prefetch_members};
 use super::{Connection, OUTPUT_PAUSE_BYTES, SHARED_BYTES, StopReason, output_max};
 use crate::client_memory;
 use crate::command_table::errors::CommandError;
-use crate::execute::{self, Outcome, RunScratch};
+use crate::request::{Outcome, RunScratch};
 use crate::resp::{Batch, ReplyWriter};
 use crate::worker::Worker;
 
@@ -65,7 +65,7 @@ impl Connection {
                     }
                 },
             };
-            let outcome = execute::run_request(
+            let outcome = crate::request::run_request(
                 &self.worker.node,
                 &mut self.session,
                 arguments,

@@ -10,16 +10,16 @@ use holdfast_storage::number::parse_f64;
 
 use super::ask::{Masters, number, unexpected};
 use super::entrance::{Caller, Entrance};
+use super::joint_parts::READ_TOGETHER_MAX;
 use super::merge::{Entry, alternating};
+use super::place::{Place, score_to_bytes};
 use super::select::{ENTRIES_MAX, PartitionedSet, Span};
-use crate::blocked_client::Answer as LaterAnswer;
+use crate::blocking::Answer as LaterAnswer;
 use crate::command_table::arguments::{cursor, integer};
 use crate::command_table::{CommandError, CommandId, Flag};
 use crate::commands::context::{CommandResult, DataContext, Next, encoded};
 use crate::commands::indexes::range_from_head;
 use crate::commands::sampling::{distinct_indexes, sample_size};
-use crate::commands::sorted_sets::joint_parts::READ_TOGETHER_MAX;
-use crate::commands::sorted_sets::place::{Place, score_to_bytes};
 use crate::commands::sorted_sets::range::{Interval, RangeQuery, RangeVariant};
 use crate::commands::sorted_sets::{AddOptions, pairs};
 use crate::node::Node;
@@ -56,7 +56,7 @@ pub fn command(
     }
     let words: Vec<Vec<u8>> = arguments.iter().map(|word| word.to_vec()).collect();
     // The reply waits for this LSN, because it shows that the key had this directory.
-    let (lsn, truncations) = (data.newest_lsn(), data.truncations());
+    let point = data.reply_point();
     let (masters, protocol) = (Caller::new(node.clone(), entrance.clone()), session.protocol);
     let turn = (kind == Kind::Pop).then(|| entrance.turn_to_pop(directory.id));
     let mut rng = Rng::with_seed(rng.u64(..));
@@ -67,11 +67,11 @@ pub fn command(
         };
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let set = PartitionedSet { masters: &masters, directory };
-        let bytes = match run(&set, (id, kind), &words, protocol, &mut rng).await {
+        let bytes = match run(&set, id, kind, &words, protocol, &mut rng).await {
             Ok(reply) => reply,
             Err(error) => encoded(protocol, |reply| reply.error(&error)),
         };
-        LaterAnswer { bytes, lsn, truncations }
+        LaterAnswer { bytes, point }
     })))
 }
 
@@ -139,7 +139,8 @@ impl Kind {
 /// That of a part, and errors in arguments that the ordinary handler checks only when the set has members.
 pub async fn run<M: Masters>(
     set: &PartitionedSet<'_, M>,
-    (id, kind): (CommandId, Kind),
+    id: CommandId,
+    kind: Kind,
     words: &[&[u8]],
     protocol: Protocol,
     rng: &mut Rng,
@@ -208,8 +209,8 @@ fn counted(id: CommandId, words: &[&[u8]]) -> CommandResult<Span> {
         _ => return Ok(Span::all(false)),
     };
     let places = match &RangeQuery::parse(&words[1..], variant)?.interval {
-        Interval::Score(range) => range.places(),
-        Interval::Lex(range) => range.places(),
+        Interval::Score(range) => range.bounds().map(Place::Score).into(),
+        Interval::Lex(range) => range.bounds().map(Place::Lex).into(),
         Interval::Rank { .. } => (Place::First, Place::Last),
     };
     Ok(Span::new(places, false))
@@ -316,8 +317,8 @@ async fn lengths<M: Masters>(set: &PartitionedSet<'_, M>) -> CommandResult<Vec<u
 async fn range<M: Masters>(set: &PartitionedSet<'_, M>, query: &RangeQuery<'_>) -> CommandResult<Vec<Entry>> {
     let places = match &query.interval {
         Interval::Rank { start, stop } => return range_of_ranks(set, *start, *stop, query.reverse).await,
-        Interval::Score(range) => range.places(),
-        Interval::Lex(range) => range.places(),
+        Interval::Score(range) => range.bounds().map(Place::Score).into(),
+        Interval::Lex(range) => range.bounds().map(Place::Lex).into(),
     };
     // As for an ordinary set, a negative offset leaves nothing of the range.
     let Ok(offset) = u64::try_from(query.offset) else { return Ok(Vec::new()) };

@@ -5,8 +5,8 @@
 
 use super::ask::{number, unexpected};
 use super::merge::Window;
+use super::scored::Scored;
 use crate::commands::context::CommandResult;
-use crate::commands::sorted_sets::scored::Scored;
 use crate::resp::Answer;
 
 /// Reading begins this many standard deviations before the estimated place of the first wanted member.

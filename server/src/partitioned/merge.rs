@@ -1,9 +1,9 @@
 //! Merges the sorted answers of masters or of single parts. Nothing here waits or asks.
 
 use super::ask::{number, unexpected};
+use super::place::split_score;
+use super::scored::Scored;
 use crate::commands::context::CommandResult;
-use crate::commands::sorted_sets::place::split_score;
-use crate::commands::sorted_sets::scored::Scored;
 use crate::resp::Answer;
 
 /// A member and its score.

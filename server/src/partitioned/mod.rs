@@ -5,8 +5,21 @@
 //! slot, asks the masters of the parts, and makes one reply of their answers. Parts on this node are asked in
 //! the same way, without a connection. Each master answers when its change is as safe as that of any command
 //! (`part_server.rs`). A part that does not answer is never taken for an empty one: the command waits for its
-//! next master, and ends with an error if there is none in time. Modules in layer order, lowest first.
+//! next master, and ends with an error if there is none in time.
+//!
+//! The rest of the server knows only [`PartitionedSets`], and builds without this folder. Modules in layer
+//! order, lowest first.
 
+/// FORMAT: places between members, as one node sends them to another.
+pub mod place;
+/// FORMAT: members with their scores, as one node sends them to another.
+pub mod scored;
+/// Several parts of a set, read as one.
+mod joint_parts;
+/// Brings parts from a backup to a cluster.
+mod part_restore;
+/// HF.PART: the command with which nodes ask about parts.
+mod part;
 /// What is asked of the masters.
 mod ask;
 /// Merges the sorted answers of masters.
@@ -25,38 +38,69 @@ mod commands;
 mod lifetime;
 /// HF.ZRESTORE: sets that come back from backups.
 mod restore;
+/// Runs what other nodes ask of the parts that this node has.
+mod part_server;
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-pub use entrance::{Entrance, OwnParts};
-pub use lifetime::delete_ended_sets;
-pub use links::{Answers, Lost, patience_ms};
+use holdfast_replication::links::connect::BusConnection;
+use holdfast_storage::slots::LockedSlots;
 
+use self::entrance::Entrance;
+use self::part_server::PartServer;
+use crate::call::Call;
 use crate::command_table::CommandId;
 use crate::commands::context::{CommandResult, DataContext, Next};
 use crate::node::Node;
+use crate::request::{PartitionedSets, RunScratch};
 use crate::session::Session;
 
-/// Runs a command that its own handler has left to this module ([`CommandError::Partitioned`]), outside of a
-/// transaction. The answer comes later.
-///
-/// # Errors
-/// [`CommandError::Partitioned`] when the command does not know partitioned sets.
-///
-/// [`CommandError::Partitioned`]: crate::command_table::CommandError::Partitioned
-#[cold]
-pub fn command(
-    node: &Arc<Node>,
-    session: &Session,
-    id: CommandId,
-    context: &mut DataContext<'_, '_>,
-    entrance: &Rc<Entrance>,
-) -> CommandResult<Next> {
-    match id {
-        CommandId::HfZpartition => lifetime::create(node, session, context, entrance),
-        CommandId::HfZrestore => restore::command(node, session, context, entrance),
-        _ => commands::command(node, session, id, context, entrance),
+/// Lets a worker serve partitioned sorted sets. One worker of a node also deletes the parts of those that
+/// have ended. Must be called in a task of the worker.
+pub fn hook_into(node: &Arc<Node>, scratch: &mut RunScratch) {
+    let entrance = connect(node, scratch);
+    if node.cluster.is_some() && !node.deletes_ended_sets.swap(true, Ordering::Relaxed) {
+        tokio::task::spawn_local(lifetime::delete_ended_sets(node.clone(), entrance));
+    }
+}
+
+fn connect(node: &Arc<Node>, scratch: &mut RunScratch) -> Rc<Entrance> {
+    let (entrance, parts) = (Rc::<Entrance>::default(), PartServer::new(node.clone()));
+    entrance.set_own_parts(parts.clone());
+    scratch.set_partitioned(Rc::new(ForClients { entrance: entrance.clone(), parts }));
+    entrance
+}
+
+/// What the requests of a worker's clients get.
+struct ForClients {
+    entrance: Rc<Entrance>,
+    parts: Rc<PartServer>,
+}
+
+impl PartitionedSets for ForClients {
+    fn run(
+        &self,
+        node: &Arc<Node>,
+        session: &Session,
+        id: CommandId,
+        context: &mut DataContext<'_, '_>,
+    ) -> CommandResult<Next> {
+        match id {
+            CommandId::HfZpartition => lifetime::create(node, session, context, &self.entrance),
+            CommandId::HfZrestore => restore::command(node, session, context, &self.entrance),
+            CommandId::HfPart | CommandId::HfZparts => part::run(id, context).map(|()| Next::Reply),
+            _ => commands::command(node, session, id, context, &self.entrance),
+        }
+    }
+
+    fn check_parts(&self, data: &LockedSlots<'_>, call: &Call<'_>) -> CommandResult<usize> {
+        part::check_request(data, call)
+    }
+
+    fn serve_node(&self, connection: BusConnection) {
+        tokio::task::spawn_local(self.parts.clone().serve(connection));
     }
 }
 

@@ -14,12 +14,12 @@
 
 use super::ask::{Ask, JointAsk, Masters, number, unexpected};
 use super::estimate::{Curve, last_beginning};
+use super::joint_parts::{READ_TOGETHER_MAX, mark_indexes, window_size};
 use super::merge::{Entry, Merged, Window, merge};
+use super::place::Place;
+use super::scored::Scored;
 use crate::command_table::CommandError;
 use crate::commands::context::CommandResult;
-use crate::commands::sorted_sets::joint_parts::{READ_TOGETHER_MAX, mark_indexes, window_size};
-use crate::commands::sorted_sets::place::Place;
-use crate::commands::sorted_sets::scored::Scored;
 use crate::partitioned_set::Directory;
 use crate::resp::Answer;
 
@@ -220,8 +220,8 @@ impl<M: Masters> PartitionedSet<'_, M> {
         let mut start = first.clone();
         for _ in 0..STEPS_MAX {
             let step = match start.is_close() {
-                true => self.read(&start, (expected, count)).await?,
-                false => self.approach(&start, (expected, count)).await?,
+                true => self.read(&start, expected, count).await?,
+                false => self.approach(&start, expected, count).await?,
             };
             match step {
                 Step::Found(entries) => return Ok(entries),
@@ -234,7 +234,7 @@ impl<M: Masters> PartitionedSet<'_, M> {
 
     /// Looks for a place that is closer to the first wanted member, but still before it. Reads from there on
     /// if it is close enough.
-    async fn approach(&self, start: &Start, count: (u64, u64)) -> CommandResult<Step> {
+    async fn approach(&self, start: &Start, expected: u64, count: u64) -> CommandResult<Step> {
         let share = start.skip / self.directory.parts as u64;
         let [low, high, direction] = start.span.words();
         let (answers, indexes) =
@@ -252,7 +252,7 @@ impl<M: Masters> PartitionedSet<'_, M> {
         // Now it is known how many members have to be left out.
         let mut start = Start { skip: left, skip_max: left, position: Some(position), ..start.clone() };
         if start.is_close() {
-            return self.read(&start, count).await;
+            return self.read(&start, expected, count).await;
         }
         loop {
             let latest = position - start.reserve;
@@ -270,7 +270,7 @@ impl<M: Masters> PartitionedSet<'_, M> {
             if !closer.is_close() {
                 return Ok(Step::Closer(closer));
             }
-            match self.read(&closer, count).await? {
+            match self.read(&closer, expected, count).await? {
                 Step::TooFar if start.reserve == 0 => start.reserve = start.larger_reserve(),
                 step => return Ok(step),
             }
@@ -289,7 +289,7 @@ impl<M: Masters> PartitionedSet<'_, M> {
 
     /// Reads from the beginning of the span on. About `expected` members are there, and at most `count` are
     /// wanted.
-    async fn read(&self, start: &Start, (expected, count): (u64, u64)) -> CommandResult<Step> {
+    async fn read(&self, start: &Start, expected: u64, count: u64) -> CommandResult<Step> {
         let (span, parts) = (&start.span, self.directory.parts);
         let wanted = (start.skip_max + start.reserve + expected) as usize;
         let mut is_long = wanted > READ_TOGETHER_MAX;

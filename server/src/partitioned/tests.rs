@@ -50,7 +50,7 @@ struct AllMasters {
 
 impl AllMasters {
     fn new() -> Self {
-        let mut slots = CommandTester::new(Protocol::Resp2);
+        let mut slots = CommandTester::new(Protocol::Resp2).with_partitioned(crate::partitioned::part::run);
         slots.database = DatabaseId::PARTS;
         Self {
             slots: RefCell::new(slots),
@@ -170,7 +170,7 @@ fn partitioned(
     let id = CommandId::lookup(words[0]).expect("a command");
     let kind = Kind::of(id).expect("a command for partitioned sets");
     let set = PartitionedSet { masters, directory };
-    wait(run(&set, (id, kind), &words, protocol, &mut Rng::with_seed(1)))
+    wait(run(&set, id, kind, &words, protocol, &mut Rng::with_seed(1)))
 }
 
 /// Runs the same commands on a partitioned set and on an ordinary one. The replies must be equal. `are_old`:
@@ -455,7 +455,7 @@ fn a_new_first_member_does_not_push_the_last_one_out_of_a_reply() {
     let set = PartitionedSet { masters: &growing, directory };
     let words: [&[u8]; 4] = [b"ZRANGE", b"z", b"0", b"-1"];
     let reply =
-        wait(run(&set, (CommandId::Zrange, Kind::Range), &words, Protocol::Resp2, &mut Rng::with_seed(1)));
+        wait(run(&set, CommandId::Zrange, Kind::Range, &words, Protocol::Resp2, &mut Rng::with_seed(1)));
     let members = Reply::decode(&reply.expect("a reply")).expect("a whole one").0.to_short_text();
     assert!(members.ends_with(" m38 m39]"), "{members}");
 }
@@ -523,7 +523,10 @@ fn scans_and_random_members_cover_the_set() {
 
 #[test]
 fn a_member_that_clients_choose_is_never_taken_for_a_directory() {
-    let (mut client, directory) = (CommandTester::new(Protocol::Resp2), Directory::new(SetId(7)).to_member());
+    let (mut client, directory) = (
+        CommandTester::new(Protocol::Resp2).with_partitioned(crate::partitioned::part::run),
+        Directory::new(SetId(7)).to_member(),
+    );
     for (command, reply) in [
         ("ZADD z -0 DIRECTORY", "1"),
         ("ZCARD z", "1"),
@@ -548,6 +551,7 @@ fn a_member_that_clients_choose_is_never_taken_for_a_directory() {
 fn names_and_members_that_are_sent_to_masters_are_short() {
     let cluster = TestNode::cluster();
     let (mut client, long) = (cluster.client(), "x".repeat((64 << 10) + 1));
+    super::connect(&cluster.node, &mut client.scratch);
     for command in [
         format!("HF.ZPARTITION {long}"),
         format!("HF.ZPARTITION alias ALIAS {long}"),
@@ -568,4 +572,35 @@ fn only_clients_that_read_many_members_wait_for_each_other() {
     };
     assert_eq!(["ZRANGE z 0 99", "ZCARD z", "ZRANDMEMBER z 50"].map(long_reads), [0, 0, 0]);
     assert_eq!(["ZRANGE z 0 -1", "ZREVRANGE z 0 2999", "ZRANDMEMBER z -3000"].map(long_reads), [1, 1, 1]);
+}
+
+#[test]
+fn other_nodes_may_ask_for_several_parts_at_once_when_all_of_them_are_open_and_here() {
+    let cluster = TestNode::cluster();
+    let (mut client, directory) = (cluster.client(), Directory::new(SetId(1)));
+    super::connect(&cluster.node, &mut client.scratch);
+    assert!(client.call("MGET a b").starts_with("CROSSSLOT"));
+    client.session.select(holdfast_ids::DatabaseId::PARTS);
+    let text = |key: Vec<u8>| String::from_utf8(key).expect("digits and letters");
+    let [one, other] = [0, 1].map(|part| text(directory.part_key(part)));
+    let [one_open, other_open] = [0, 1].map(|part| text(directory.open_key(part)));
+    let count = format!("HF.PART COUNT - + {one} {other}");
+    for (command, reply) in [
+        (format!("SET {one_open} 1"), "OK"),
+        (format!("ZADD {one} 1 a 2 b"), "2"),
+        (count.clone(), "partitioned sorted set"),
+        (format!("SET {other_open} 1"), "OK"),
+        (format!("ZADD {other} 1 c"), "1"),
+        (count.clone(), "3"),
+    ] {
+        let found = client.call(&command);
+        assert!(found.contains(reply), "{command}: {found}");
+    }
+    // Among several slots, one that is coming in from another shard would be taken as empty.
+    cluster
+        .node
+        .store
+        .slots()
+        .set_move_state(directory.slot(1), holdfast_storage::slots::MoveState::Arriving);
+    assert!(client.call(&count).starts_with("TRYAGAIN"));
 }

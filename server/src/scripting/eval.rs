@@ -67,7 +67,8 @@ pub fn run(
     node: &Arc<Node>,
     session: &mut Session,
     context: &mut DataContext<'_, '_>,
-    (by_sha, read_only): (bool, bool),
+    by_sha: bool,
+    read_only: bool,
 ) -> CommandResult {
     let operands = operands(context.arguments)?;
     let name = context.arguments[1];
@@ -82,7 +83,7 @@ pub fn run(
         (vm::with(|vm| Ok(vm.name_of(&node.scripts, name)))?, name)
     };
     let (flags, _) = ScriptFlags::of_script(text)?;
-    run_limited(node, session, context, (flags, read_only), None, |calls| {
+    run_limited(node, session, context, flags, read_only, None, |calls| {
         vm::with(|vm| vm.run(&sha, text, operands, calls))
     })
 }

@@ -16,14 +16,13 @@ use crate::command_table::arguments::{OptionReader, integer_or, is};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext};
 use crate::commands::help;
-use crate::dispatch::Handler;
 use crate::function_libraries::{FunctionInfo, Library, LibrarySet, library_name};
 use crate::glob;
 use crate::library_format::{decode_dump, encode_dump};
 use crate::node::Node;
 use crate::platform;
 use crate::resp::{Arguments, ReplyWriter};
-use crate::scripts::{CodeKind, KillTarget, ScriptCommand, Sha};
+use crate::scripts::{CodeKind, KillTarget, Sha};
 use crate::session::Session;
 
 fn text(text: &'static str) -> CommandError {
@@ -32,9 +31,8 @@ fn text(text: &'static str) -> CommandError {
 
 /// If a request calls a function: loads its library into this worker's Lua state. The caller must not hold a
 /// slot, because this runs the library's text.
-pub fn prepare(node: &Node, handler: &Handler, request: Arguments<'_>) {
+pub fn prepare(node: &Node, request: Arguments<'_>) {
     refresh(node);
-    let Handler::Script(ScriptCommand::Call { .. }) = handler else { return };
     let loaded = node.libraries.now();
     let name = request.get(1).and_then(|name| std::str::from_utf8(name).ok());
     if let Some((function, library)) = name.and_then(|name| loaded.function(name)) {
@@ -112,7 +110,7 @@ pub fn call(
     let count = usize::try_from(count).map_err(|_| text("ERR Number of keys can't be negative"))?;
     let operands = request[3..].split_at_checked(count);
     let operands = operands.ok_or(text("ERR Number of keys can't be greater than number of args"))?;
-    run_limited(node, session, context, (Some(function.flags), read_only), Some(request), |calls| {
+    run_limited(node, session, context, Some(function.flags), read_only, Some(request), |calls| {
         vm::with(|vm| vm.run_function(&function.name, library, operands, calls))
     })
 }

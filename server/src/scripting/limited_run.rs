@@ -21,27 +21,28 @@ pub fn run_limited(
     node: &Arc<Node>,
     session: &mut Session,
     context: &mut DataContext<'_, '_>,
-    (flags, read_only): (Option<ScriptFlags>, bool),
+    flags: Option<ScriptFlags>,
+    read_only: bool,
     request: Option<Arguments<'_>>,
     work: impl FnOnce(RedisCalls<'_, '_, '_>) -> CommandResult,
 ) -> CommandResult {
     let config = node.config.snapshot();
     let is_out_of_memory = node.is_over_memory(&config);
     if let Some(flags) = flags {
-        flags.check(node, context.data, &config, (read_only, is_out_of_memory))?;
+        flags.check(node, context.data, &config, read_only, is_out_of_memory)?;
     }
     let read_only = read_only || flags.is_some_and(|flags| flags.no_writes);
     // While a script holds slots on a replica, the master's newer changes wait for it, and so does a failover
     // to this node.
     let patience_ms = if node.is_replica() { config.replica_lag_max / 4 } else { 0 };
-    let busy = match config.busy_reply_threshold {
+    let (limit_ms, limit_setting) = match config.busy_reply_threshold {
         threshold if patience_ms > 0 && (threshold == 0 || threshold > patience_ms) => {
             (patience_ms, "a replica may hold back its master's changes, a quarter of replica-lag-max")
         }
         threshold => (threshold, "busy-reply-threshold"),
     };
     let kind = request.map_or(CodeKind::Script, CodeKind::function);
-    let running = node.scripts.begin_with_limit(busy, kind);
+    let running = node.scripts.begin_with_limit(limit_ms, limit_setting, kind);
     let (selected, readonly) = (session.database(), session.readonly);
     session.counted_error = None;
     let may = Permissions {

@@ -36,9 +36,9 @@ pub mod functions;
 
 use std::sync::Arc;
 
-use crate::command_table::CommandId;
+use crate::call::Call;
 use crate::commands::context::{CommandResult, DataContext};
-use crate::dispatch::{Handler, handler};
+use crate::dispatch::Handler;
 use crate::function_libraries::ScriptFlags;
 use crate::node::Node;
 use crate::resp::Arguments;
@@ -56,7 +56,7 @@ pub fn command(
     command: ScriptCommand,
 ) -> CommandResult {
     match command {
-        ScriptCommand::Run { by_sha, read_only } => eval::run(node, session, context, (by_sha, read_only)),
+        ScriptCommand::Run { by_sha, read_only } => eval::run(node, session, context, by_sha, read_only),
         ScriptCommand::Manage => eval::manage(node, context),
         ScriptCommand::Call { read_only } => functions::call(node, session, context, read_only),
         ScriptCommand::Functions => functions::manage(node, context),
@@ -71,10 +71,9 @@ pub fn may_write(node: &Node, command: ScriptCommand, request: Arguments<'_>) ->
 
 /// Whether a request runs a script or a function whose flags say that it may write. The caller must not hold
 /// a slot.
-pub fn says_that_it_writes(node: &Node, request: Arguments<'_>) -> bool {
-    let handler = request.first().and_then(|name| CommandId::lookup(name)).map(handler);
-    let Some(Handler::Script(command)) = handler else { return false };
-    flags_of(node, *command, request).is_some_and(|flags| !flags.no_writes)
+pub fn says_that_it_writes(node: &Node, call: &Call<'_>) -> bool {
+    let Handler::Script(command) = call.handler else { return false };
+    flags_of(node, *command, call.words).is_some_and(|flags| !flags.no_writes)
 }
 
 /// The flags of the script or function that a request runs; `None`: it has none, or is not known.

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use holdfast_ids::SlotId;
 use holdfast_storage::slots::{LockedSlots, NotHeld};
 
+use crate::blocking::{AwaitedValue, BlockingCommand};
+use crate::call::{Call, Within, check_writable_with_slots};
 use crate::command_table::errors::CommandError;
-use crate::command_table::{CommandId, CommandSpec, Flag, RowNumber, keys, resolve};
-use crate::commands::blocking::{AwaitedValue, BlockingCommand};
-use crate::commands::context::{CommandResult, DataContext, Next};
+use crate::command_table::{CommandId, CommandSpec, Flag, RowNumber, resolve};
+use crate::commands::context::{CommandResult, DataContext};
 use crate::config::Config;
-use crate::dispatch::{Handler, handler, is_unflagged_write};
+use crate::dispatch::{Handler, is_unflagged_write};
 use crate::group_limit::GroupLimit;
-use crate::invoke;
 use crate::node::Node;
 use crate::resp::{Arguments, Protocol, ReplyWriter};
 use crate::route::{self, Request};
@@ -147,13 +147,14 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
                 false => text("ERR Unknown Redis command called from script"),
             }
         })?;
-        let handler = handler(id);
+        let call = Call::new(id, spec, words);
+        let handler = call.handler;
         let is_denied = spec.has(Flag::NoScript) && !self.node.scripts_may_call_all();
         if is_denied || matches!(handler, Handler::Transaction | Handler::Script(_) | Handler::Migrate) {
             return Err(text("ERR This Redis command is not allowed from script"));
         }
         if spec.has(Flag::Write) || spec.has(Flag::Pubsub) {
-            self.written_bytes += words.iter().map(|word| word.len()).sum::<usize>();
+            self.written_bytes += call.bytes();
             if self.written_bytes > WRITTEN_BYTES_MAX {
                 return Err(text(
                     "ERR the script changes or publishes more than 512 MB, which are kept until it is done",
@@ -167,7 +168,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         // replicas: half of its changes would be worse. Only what takes too much memory or disk space itself
         // is refused.
         if spec.has(Flag::Write) && !self.running.has_written() {
-            match invoke::check_writable_with_slots(self.node, self.data, spec, self.config) {
+            match check_writable_with_slots(self.node, self.data, spec, self.config) {
                 // There was memory when the script began, or the script has the flag `allow-oom`. Then all of
                 // it runs.
                 Err(CommandError::Oom) if self.may.use_memory => {}
@@ -190,10 +191,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             let text = format!("ERR {name} command is not allowed with BLOCK option from scripts");
             return Err(CommandError::Text(text.into()));
         }
-        self.hold_slots(handler, spec, words)?;
-        if handler.uses_declared_keys() {
-            invoke::expire_declared(self.data, spec, words, self.node);
-        }
+        self.hold_slots(&call)?;
         self.output.clear();
         let reply = ReplyWriter::new(&mut self.output, self.protocol).with_output_limit(REPLY_BYTES_MAX);
         let mut context = DataContext {
@@ -204,26 +202,13 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             databases: self.node.databases,
         };
         self.is_called = true;
-        self.node.stats.command(RowNumber::of(id, spec)).by_scripts.add(1);
-        let result = invoke::call_handler(self.node, self.session, handler, &mut context, true);
-        self.limit.count(context.data, spec, words, self.config);
-        if self.session.may_cache_reads() && spec.has(Flag::Readonly) {
-            let keys = keys::key_indexes_with_spec(spec, words).map(|index| words[index]);
-            self.node.tracking.note_read(self.session.info.id, keys);
-        }
+        self.node.stats.command(call.row()).by_scripts.add(1);
+        let next = call
+            .run(self.node, self.session, &mut context, Within::Group, |_, _| Err(CommandError::Partitioned));
+        self.limit.count(context.data, &call, self.config);
         self.node.show_to_monitors(words, self.session, true);
-        match result {
-            Ok(Next::Reply | Next::Close) => {}
-            Ok(Next::Blocked) => {
-                if let Handler::Blocking(command) = handler {
-                    command.write_null(&mut context.reply);
-                }
-            }
-            Ok(Next::ReplyLater(_) | Next::ReplyAfterWait(_) | Next::AnswerLater(_)) => {
-                return Err(text("ERR This Redis command is not allowed from script"));
-            }
-            Err(error) => return Err(error),
-        }
+        call.reply_at_once(&next?, &mut context.reply)
+            .map_err(|_| text("ERR This Redis command is not allowed from script"))?;
         match context.reply.position() < context.reply.bytes_max() {
             true => Ok(()),
             false => Err(text("ERR the reply is too long for a script")),
@@ -231,14 +216,9 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
     }
 
     /// Locks the slots of a command's keys.
-    fn hold_slots(
-        &mut self,
-        handler: &Handler,
-        spec: &'static CommandSpec,
-        words: Arguments<'_>,
-    ) -> CommandResult {
-        let mut slots =
-            keys::key_indexes_with_spec(spec, words).map(|index| SlotId::of_key(words[index])).peekable();
+    fn hold_slots(&mut self, call: &Call<'_>) -> CommandResult {
+        let Call { spec, handler, words, .. } = *call;
+        let mut slots = call.keys().map(SlotId::of_key).peekable();
         if !self.node.store.is_complete() && self.node.is_replica() && slots.peek().is_some() {
             // This replica is still copying the slots from its master.
             return Err(CommandError::Loading);

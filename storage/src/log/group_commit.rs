@@ -105,7 +105,7 @@ mod simulated {
         let mut period = Some(PERIOD);
         while wait_for_work(&commit, period).await {
             // What is written while the disk works on the sync is not part of it.
-            let Some((target, truncations, delay)) = log.upgrade().map(|log| begin(&log)) else { return };
+            let Some((target, era, delay)) = log.upgrade().map(|log| begin(&log)) else { return };
             if !delay.is_zero()
                 && let Some(world) = simulation::world()
             {
@@ -113,7 +113,7 @@ mod simulated {
             }
             wait_while_disk_hangs(&log).await;
             let Some(log) = log.upgrade() else { return };
-            if log.health() == LogHealth::Good && truncations != log.positions.truncations() {
+            if log.health() == LogHealth::Good && era != log.positions.era() {
                 // The log was truncated meanwhile, so the records that were to be synced may not exist any
                 // more.
                 period = Some(Duration::ZERO);
@@ -139,14 +139,14 @@ mod simulated {
         }
     }
 
-    /// Returns up to where a sync that begins now reaches, the number of truncations so far, and how long the
+    /// Returns up to where a sync that begins now reaches, the log's era, and how long the
     /// sync takes.
     fn begin(log: &Log) -> (Lsn, u64, Duration) {
         log.write_pending();
         let positions = &log.positions;
         let target = positions.written_lsn();
         let delay = if positions.durable_lsn() < target { log.sync_delay() } else { Duration::ZERO };
-        (target, positions.truncations(), delay)
+        (target, positions.era(), delay)
     }
 
     /// Waits until there may be something to sync. Returns `false` when the log has been dropped.

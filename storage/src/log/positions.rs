@@ -6,6 +6,16 @@ use holdfast_ids::{CommitLimit, Lsn};
 use crate::platform::sabotage::{self, Switch};
 use crate::platform::sync::{AtomicU64, AtomicUsize, Ordering, RwLock};
 
+/// The part of the log that a reply shows, or a message tells of. It is sent when the log is safe up to
+/// `lsn`, and never once `era` is over ([`Positions::era`]).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ReplyPoint {
+    /// The end of that part.
+    pub lsn: Lsn,
+    /// The log's era when the reply was made.
+    pub era: u64,
+}
+
 /// The position that a reply waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum AckLevel {
@@ -27,7 +37,7 @@ pub struct Positions {
     written: AtomicU64,
     durable: AtomicU64,
     commit_limit: RwLock<CommitLimit>,
-    truncations: AtomicU64,
+    era: AtomicU64,
     /// Number of senders that stream the log to a replica.
     streams: AtomicUsize,
     subscribers: RwLock<Vec<Subscriber>>,
@@ -111,11 +121,15 @@ impl Positions {
         self.streams.load(Ordering::Acquire) > 0
     }
 
-    /// Counts the truncations and replacements of the log since it was opened, and how often this node has
-    /// ceased to be master. If the number has changed, records that were read before may no longer be part of
-    /// the log.
-    pub fn truncations(&self) -> u64 {
-        self.truncations.load(Ordering::Acquire)
+    /// The log's era. Another one begins when the log is truncated or replaced, and when this node ceases to
+    /// be master. Records that were read in an earlier era may no longer be part of the log.
+    pub fn era(&self) -> u64 {
+        self.era.load(Ordering::Acquire)
+    }
+
+    /// Whether a reply that was made at this point must never be sent, because its era is over.
+    pub fn has_dropped(&self, point: ReplyPoint) -> bool {
+        self.era() != point.era
     }
 
     /// Moves the written position, and wakes the code that sends the log to replicas. It wakes no waiting
@@ -150,7 +164,7 @@ impl Positions {
     /// Called when this node is no longer the master, and its log may be truncated. It counts as a
     /// truncation, so that replies that wait are never sent.
     pub fn drop_waiting_replies(&self) {
-        self.truncations.fetch_add(1, Ordering::AcqRel);
+        self.era.fetch_add(1, Ordering::AcqRel);
         self.wake_all();
     }
 
@@ -163,7 +177,7 @@ impl Positions {
     pub(super) fn restart(&self, written: Lsn, durable: Lsn) {
         // The counter comes first: a thread that sees a new position then also sees that earlier records may
         // be gone.
-        self.truncations.fetch_add(1, Ordering::AcqRel);
+        self.era.fetch_add(1, Ordering::AcqRel);
         self.written.store(written.0, Ordering::Release);
         self.durable.store(durable.0, Ordering::Release);
         self.wake_all();

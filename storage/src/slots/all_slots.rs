@@ -10,11 +10,11 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use super::counts::DatabaseCounts;
 use super::observer::ChangeObserver;
 use super::slot::{MoveState, ReplayError, Slot};
+use super::watch::WatchFlag;
 use crate::log::format::view_checked_record;
 use crate::log::{MORE_FOLLOWS, RecordKind, RecordView};
 use crate::types::prefetch::prefetch_all;
 use crate::types::table::KeyInElement;
-use crate::watch::WatchFlag;
 
 /// All slots of a node.
 pub struct Slots {

@@ -448,10 +448,15 @@ impl LockedSlots<'_> {
         self.held.iter().map(|held| held.slot.newest_lsn).max().unwrap_or_default()
     }
 
-    /// How many times the log was truncated or replaced so far; see
-    /// [`Positions::truncations`](crate::log::Positions::truncations).
-    pub fn truncations(&self) -> u64 {
-        self.log.positions().truncations()
+    /// The log's era ([`Positions::era`](crate::log::Positions::era)).
+    pub fn era(&self) -> u64 {
+        self.log.positions().era()
+    }
+
+    /// The point for which a reply that shows the held slots has to wait, when the command has changed
+    /// nothing.
+    pub fn reply_point(&self) -> crate::log::ReplyPoint {
+        crate::log::ReplyPoint { lsn: self.newest_lsn(), era: self.era() }
     }
 
     /// A number greater than all that any master of any shard has given for the slot of `key`. It consists of

@@ -7,6 +7,7 @@ use holdfast_ids::{DatabaseId, Lsn, SlotId, SlotSequence};
 
 use super::counts::{DatabaseCounts, KeyCounts};
 use super::observer::ChangeObserver;
+use super::watch::{WatchFlag, Watchers};
 use crate::apply::{Applied, ApplyError, apply};
 use crate::keyspace::{Keyspace, expiry_as_logged};
 use crate::log::{RecordHeader, RecordView};
@@ -14,7 +15,6 @@ use crate::mutation::{DecodeError, Mutation, decode_body};
 use crate::platform::sabotage::{self, Switch};
 use crate::slot_copy::{CopyNumber, EmitOfSlot, SlotCopies, Stepped};
 use crate::slot_moves::{self, MoveNote};
-use crate::watch::{WatchFlag, Watchers};
 
 /// Whether and how a slot moves between two shards. Only the masters know it, in memory. What replicas have
 /// to know, and what has to survive a master, is kept as a note among the slot's data

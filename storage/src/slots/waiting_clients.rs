@@ -3,10 +3,19 @@
 use holdfast_ids::DatabaseId;
 
 use super::set::LockedSlots;
-use crate::watch::{QueuedClientRef, WatchFlag};
+use super::watch::{QueuedClientRef, WatchFlag};
 
 /// Number of changed keys for which a worker keeps memory from one command to the next.
 const KEPT_KEYS: usize = 64;
+
+/// A key, and the database that has it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DatabaseKey {
+    /// The database.
+    pub database: DatabaseId,
+    /// The key.
+    pub key: Box<[u8]>,
+}
 
 impl LockedSlots<'_> {
     /// From now on a change of `key` sets `flag`.
@@ -49,13 +58,13 @@ impl LockedSlots<'_> {
     /// The next key that this command has changed and on which clients are blocked, with its database, in the
     /// order of the changes. The caller serves those clients.
     #[inline]
-    pub fn take_changed_key(&mut self) -> Option<(DatabaseId, Box<[u8]>)> {
+    pub fn take_changed_key(&mut self) -> Option<DatabaseKey> {
         // Nearly no command has one.
         if self.scratch.changed_keys.is_empty() { None } else { self.take_first_changed_key() }
     }
 
     #[cold]
-    fn take_first_changed_key(&mut self) -> Option<(DatabaseId, Box<[u8]>)> {
+    fn take_first_changed_key(&mut self) -> Option<DatabaseKey> {
         let (database, key) = self.scratch.changed_keys.pop_front()?;
         if self.scratch.changed_keys.is_empty() {
             // The worker keeps no memory of a transaction that changed very many.
@@ -63,6 +72,6 @@ impl LockedSlots<'_> {
         }
         let position = self.position_of_key(&key);
         self.held[position].slot.mark_served(database, &key);
-        Some((database, key))
+        Some(DatabaseKey { database, key })
     }
 }

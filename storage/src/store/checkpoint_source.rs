@@ -21,8 +21,8 @@ use crate::slots::{MoveState, Slot};
 pub(super) struct Source<'s> {
     store: &'s Store,
     /// How many times the log had been truncated or replaced when the pass began; see
-    /// [`Positions::truncations`](crate::log::Positions::truncations).
-    truncations: u64,
+    /// [`Positions::era`](crate::log::Positions::era).
+    era: u64,
     /// Whether images wait until the in-sync replicas have the log that they cover.
     must_be_committed: bool,
     /// [`Store::log_bytes_per_checkpoint`], computed at the first use.
@@ -39,12 +39,7 @@ const COMMIT_PERIOD: Duration = Duration::from_millis(5);
 
 impl<'s> Source<'s> {
     pub(super) fn new(store: &'s Store) -> Self {
-        Self {
-            store,
-            truncations: store.log.positions().truncations(),
-            must_be_committed: true,
-            log_bytes: OnceCell::new(),
-        }
+        Self { store, era: store.log.positions().era(), must_be_committed: true, log_bytes: OnceCell::new() }
     }
 
     /// A source whose images do not wait for in-sync replicas.
@@ -70,7 +65,7 @@ impl<'s> Source<'s> {
         // In a simulated world the caller may be unable to wait. Images can then cover too much; this is
         // found when the log is truncated.
         while threads::may_sleep() && positions.committed_lsn() < lsn {
-            if positions.truncations() != self.truncations {
+            if positions.era() != self.era {
                 break;
             }
             let waited_ms = clock::monotonic_ms() - began_ms;
@@ -82,7 +77,7 @@ impl<'s> Source<'s> {
             }
             threads::sleep(COMMIT_PERIOD);
         }
-        if positions.truncations() != self.truncations {
+        if positions.era() != self.era {
             return Err("another node is the master now, and this log will be truncated to match it".into());
         }
         Ok(())

@@ -8,8 +8,8 @@ use holdfast_ids::{DatabaseId, SlotId};
 use super::{Store, StoreConfig};
 use crate::log::{FsyncPolicy, LogConfig};
 use crate::mutation::{Expiry, Mutation};
-use crate::slots::{LockedSlots, MoveState, NotHeld, Scratch};
-use crate::watch::{QueuedClient, QueuedClientRef};
+use crate::slots::testing::Client;
+use crate::slots::{DatabaseKey, LockedSlots, MoveState, NotHeld, QueuedClientRef, Scratch};
 
 fn open(path: &Path) -> Arc<Store> {
     let log = LogConfig { segment_size: 1 << 20, fsync: FsyncPolicy::No, ..LogConfig::default() };
@@ -64,29 +64,21 @@ fn a_command_gets_a_second_slot_unless_a_script_may_be_waiting_for_its_first() {
     slots.commit().unwrap();
 }
 
-struct Blocked;
-
-impl QueuedClient for Blocked {
-    fn recheck(&self) {}
-
-    fn wants_deletion(&self) -> bool {
-        false
-    }
-}
-
 #[test]
 fn a_key_with_a_blocked_client_is_reported_only_to_the_command_that_has_changed_it() {
     let temp = tempfile::tempdir().unwrap();
     let (store, mut scratch) = (open(temp.path()), Scratch::default());
-    let client: QueuedClientRef = Arc::new(Blocked);
+    let client: QueuedClientRef = Arc::new(Client::default());
     let mut slots = store.lock(&[SlotId::of_key(b"a")], 1, &mut scratch);
     slots.enqueue_client(b"a", 1, &client);
     slots.commit().unwrap();
     let a: Box<[u8]> = b"a".as_slice().into();
     // The first command does not ask which keys it has changed, as one that serves no clients.
-    for (key, asks, reported) in
-        [("a", false, None), ("b", true, None), ("a", true, Some((DatabaseId::ZERO, a)))]
-    {
+    for (key, asks, reported) in [
+        ("a", false, None),
+        ("b", true, None),
+        ("a", true, Some(DatabaseKey { database: DatabaseId::ZERO, key: a })),
+    ] {
         let mut slots = store.lock(&[SlotId::of_key(key.as_bytes())], 1, &mut scratch);
         set(&mut slots, key);
         if asks {

@@ -234,10 +234,10 @@ fn a_truncation_removes_later_changes_unless_an_image_has_them() {
     let (at, digest) = (store.log().end().lsn, store.digest());
     set(&store, "kept", "2");
     set(&store, "taken back", "3");
-    let truncations = store.log().positions().truncations();
+    let era = store.log().positions().era();
     assert!(store.can_truncate_at(at));
     let kept = store.truncate_at(at).unwrap();
-    assert!(kept.is_dir() && store.log().positions().truncations() > truncations);
+    assert!(kept.is_dir() && store.log().positions().era() > era);
     assert_eq!((store.digest(), store.log().end().lsn), (digest, at));
     set(&store, "kept", "4");
     store.checkpoint().unwrap();

@@ -1,9 +1,9 @@
 //! Targets for what clients send and receive, and for redis.conf.
 
-use holdfast_server::commands::sorted_sets::place::Place;
-use holdfast_server::commands::sorted_sets::scored::Scored;
 use holdfast_server::config::values::Values;
 use holdfast_server::config::{directives, rewrite};
+use holdfast_server::partitioned::place::Place;
+use holdfast_server::partitioned::scored::Scored;
 use holdfast_server::resp::{Answer, Batch, Limits, Protocol, ReplyWriter, RequestParser, quoting};
 use holdfast_storage::redis_payload;
 use holdfast_storage::types::value_format;

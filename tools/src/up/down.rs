@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use super::arguments::DownArguments;
 use super::cluster_file::LocalClusterConfig;
 use super::processes::{TIMEOUT, is_our_node, running_node, terminate};
-use crate::print::print_line;
+use crate::print::{counted, print_line};
 
 /// Stops the nodes of a cluster that runs in the background.
 ///
@@ -31,6 +31,6 @@ pub fn down(arguments: &DownArguments) -> Result<()> {
             std::thread::sleep(Duration::from_millis(20));
         }
     }
-    print_line(format!("{} nodes stopped", running.len()));
+    print_line(format!("{} stopped", counted(running.len() as u64, "node")));
     Ok(())
 }

@@ -7,6 +7,12 @@ use holdfast_ids::{NodeId, ShardId, SlotId, SlotRange};
 use super::Registry;
 use crate::change::{Expected, Outcome, Refusal};
 
+/// A shard, and its register as a proposer has seen it.
+pub(super) struct ShardState<'a> {
+    pub shard: ShardId,
+    pub expected: &'a Expected,
+}
+
 impl Registry {
     pub(super) fn assign(&mut self, node: NodeId, slots: &[SlotRange]) -> Result<Outcome, Refusal> {
         let shard = self.record(node)?.shard;
@@ -33,10 +39,11 @@ impl Registry {
     pub(super) fn move_slots(
         &mut self,
         slots: &[SlotRange],
-        (from, source): (ShardId, &Expected),
-        (to, target): (ShardId, &Expected),
+        source: ShardState<'_>,
+        target: ShardState<'_>,
     ) -> Result<Outcome, Refusal> {
-        for (shard, expected) in [(from, source), (to, target)] {
+        let (from, to) = (source.shard, target.shard);
+        for ShardState { shard, expected } in [source, target] {
             if self.register(shard, expected)?.pending.is_some() {
                 return Err(Refusal::ElectionUnderWay(shard));
             }

@@ -66,9 +66,9 @@ fn a_replica_out_of_sync_joins_no_other_shard_while_its_master_does_not_answer()
     let mut w = three_and_three(1);
     let replicate =
         |n| Ask::Change(Change::Replicate { node: node_id(n), master: node_id(3), node_is_empty: true });
+    assert_eq!(answer(&mut w, 5, replicate(5)), Ok(()));
     w.kill(1);
     assert_eq!(answer(&mut w, 4, replicate(4)), Err(AskError::MasterDoesNotAnswer));
-    assert_eq!(answer(&mut w, 5, replicate(5)), Ok(()));
 }
 
 #[test]

@@ -136,7 +136,7 @@ impl<'a> Sketch<'a> {
         if rank > sparse::RANK_MAX {
             return Raised::TooLong;
         }
-        sparse::raise(self.0.to_mut(), HEADER, (index, rank), HLL_SPARSE_MAX_BYTES.get())
+        sparse::raise(self.0.to_mut(), HEADER, index, rank, HLL_SPARSE_MAX_BYTES.get())
     }
 
     /// Raises each of `registers` to the rank that it has in this sketch, if that is higher.

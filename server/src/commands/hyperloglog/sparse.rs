@@ -82,7 +82,7 @@ pub enum Raised {
 
 /// Raises a register to this rank, [`RANK_MAX`] at most. The runs begin at `start`, and `bytes` may grow to
 /// `bytes_max`.
-pub fn raise(bytes: &mut Vec<u8>, start: usize, (index, rank): (usize, u8), bytes_max: usize) -> Raised {
+pub fn raise(bytes: &mut Vec<u8>, start: usize, index: usize, rank: u8, bytes_max: usize) -> Raised {
     let (mut offset, mut previous, mut first) = (start, start, 0);
     let run = loop {
         let Some(run) = Run::at(bytes, offset) else { return Raised::Corrupted };

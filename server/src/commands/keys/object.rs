@@ -76,9 +76,7 @@ pub fn memory(context: &mut DataContext<'_, '_>) -> CommandResult {
                     return Err(CommandError::Syntax);
                 }
             }
-            if is_partitioned(data.peek(key)) {
-                return Err(CommandError::Partitioned);
-            }
+            crate::commands::context::whole(data.peek(key))?;
             match data.keyspace(key).memory_usage(key, data.now_ms()) {
                 Some(bytes) => reply.count(bytes),
                 None => reply.null(),

@@ -5,8 +5,8 @@ use holdfast_storage::slots::LockedSlots;
 
 use crate::command_table::arguments::{OptionReader, integer};
 use crate::command_table::errors::CommandError;
+use crate::commands::context::whole;
 use crate::commands::context::{CommandResult, DataContext};
-use crate::partitioned_set::is_partitioned;
 
 /// RENAME key newkey
 pub fn rename(context: &mut DataContext<'_, '_>) -> CommandResult {
@@ -61,11 +61,7 @@ pub fn copy(context: &mut DataContext<'_, '_>) -> CommandResult {
     if from == to && here == there {
         return Err(CommandError::SameObject);
     }
-    if is_partitioned(data.get(from)) {
-        // The copy would be another name for the same members.
-        return Err(CommandError::Partitioned);
-    }
-    let copies = data.get(from).is_some() && (replace || !exists(data, there, to));
+    let copies = whole(data.get(from))?.is_some() && (replace || !exists(data, there, to));
     if copies {
         data.copy_value(from, (there, to));
     }

@@ -6,16 +6,13 @@ use holdfast_storage::types::value_format;
 
 use crate::command_table::arguments::{OptionReader, integer};
 use crate::command_table::errors::CommandError;
+use crate::commands::context::whole;
 use crate::commands::context::{CommandResult, DataContext};
-use crate::partitioned_set::is_partitioned;
 
 /// DUMP key
 pub fn dump(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let value = data.get(arguments[1]);
-    if is_partitioned(value) {
-        return Err(CommandError::Partitioned);
-    }
+    let value = whole(data.get(arguments[1]))?;
     let payload = value.and_then(|value| redis_payload::write(value, data.now_ms()));
     reply.bulk_or_null(payload.as_deref());
     Ok(())

@@ -6,7 +6,7 @@ use holdfast_storage::slots::LockedSlots;
 use super::end::end_of;
 use super::remove::{pop_into_array, pop_one};
 use super::transfer::transfer;
-use crate::commands::blocking::{BlockingCommand, keys_to_check, seconds};
+use crate::blocking::{BlockingCommand, keys_to_check, seconds};
 use crate::commands::context::{CommandResult, TypedValues};
 use crate::commands::pop_arguments::MultiPop;
 use crate::resp::{Arguments, ReplyWriter};

@@ -11,8 +11,8 @@ use super::order::sorted;
 use super::pattern::{Pattern, hold_slots};
 use super::query::SortQuery;
 use crate::command_table::errors::CommandError;
+use crate::commands::context::whole;
 use crate::commands::context::{CommandResult, DataContext};
-use crate::partitioned_set::is_directory;
 
 /// Most values that one command may return or store. Many elements times many GET options would take too
 /// long.
@@ -68,7 +68,7 @@ fn run(context: &mut DataContext<'_, '_>, may_store: bool) -> CommandResult {
 
 /// The elements that remain after LIMIT, in the requested order.
 fn wanted(data: &mut LockedSlots<'_>, key: &[u8], query: &mut SortQuery<'_>) -> CommandResult<Vec<Vec<u8>>> {
-    let mut elements: Vec<Vec<u8>> = match data.get(key) {
+    let mut elements: Vec<Vec<u8>> = match whole(data.get(key))? {
         None => return Ok(Vec::new()),
         Some(ValueRef::Set(set)) => {
             if !query.is_sorted() {
@@ -81,7 +81,6 @@ fn wanted(data: &mut LockedSlots<'_>, key: &[u8], query: &mut SortQuery<'_>) -> 
             let range = needed(query, list.len());
             list.range(range.start, range.len()).map(<[u8]>::to_vec).collect()
         }
-        Some(ValueRef::SortedSet(set)) if is_directory(set) => return Err(CommandError::Partitioned),
         Some(ValueRef::SortedSet(set)) => {
             let range = needed(query, set.len());
             let members = set.iter_from(range.start).take(range.len());

@@ -6,7 +6,6 @@ use std::ops::Range;
 use holdfast_storage::number::parse_f64_lossy;
 use holdfast_storage::types::{LexBound, ScoreBound, SortedSet};
 
-use super::place::Place;
 use crate::command_table::errors::CommandError;
 use crate::commands::context::CommandResult;
 
@@ -34,8 +33,8 @@ impl ScoreRange {
     }
 
     /// Where the range begins and ends.
-    pub fn places(&self) -> (Place<'static>, Place<'static>) {
-        (Place::Score(self.min), Place::Score(self.max))
+    pub fn bounds(&self) -> [ScoreBound; 2] {
+        [self.min, self.max]
     }
 
     /// The ranks of the members whose scores are in the range.
@@ -79,8 +78,8 @@ impl<'a> LexRange<'a> {
     }
 
     /// Where the range begins and ends.
-    pub fn places(&self) -> (Place<'a>, Place<'a>) {
-        (Place::Lex(self.min), Place::Lex(self.max))
+    pub fn bounds(&self) -> [LexBound<'a>; 2] {
+        [self.min, self.max]
     }
 
     /// The ranks of the members in the range.

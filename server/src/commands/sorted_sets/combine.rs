@@ -9,10 +9,10 @@ use super::pairs;
 use super::range::replace;
 use crate::command_table::arguments::{at_least, float_or, integer};
 use crate::command_table::errors::CommandError;
+use crate::commands::context::whole;
 use crate::commands::context::{CommandResult, DataContext};
 use crate::commands::distinct::first_and_distinct;
 use crate::commands::sets::in_others::{Members, in_others};
-use crate::partitioned_set::is_directory;
 
 /// So many keys are combined one by one, as in Redis, even if some are the same.
 const SEPARATE_MAX: usize = 64;
@@ -347,10 +347,9 @@ impl<'s> CombineQuery<'s> {
 }
 
 fn subject<'s>(data: &'s LockedSlots<'_>, key: &[u8]) -> CommandResult<Subject<'s>> {
-    match data.get(key) {
+    match whole(data.get(key))? {
         None => Ok(Subject::Missing),
         Some(ValueRef::Set(set)) => Ok(Subject::Set(set)),
-        Some(ValueRef::SortedSet(set)) if is_directory(set) => Err(CommandError::Partitioned),
         Some(ValueRef::SortedSet(set)) => Ok(Subject::SortedSet(set)),
         Some(_) => Err(CommandError::WrongType),
     }

@@ -4,9 +4,9 @@
 use holdfast_storage::slots::LockedSlots;
 
 use super::remove::remove_ranks;
+use crate::blocking::{AwaitedValue, BlockingCommand, keys_to_check, seconds};
 use crate::command_table::arguments::{MUST_BE_POSITIVE, at_least, is};
 use crate::command_table::errors::CommandError;
-use crate::commands::blocking::{AwaitedValue, BlockingCommand, keys_to_check, seconds};
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
 use crate::commands::pop_arguments::MultiPop;
 use crate::resp::{Arguments, ReplyWriter};

@@ -42,7 +42,8 @@ impl Claims {
         self,
         data: &mut LockedSlots<'_>,
         key: &[u8],
-        (group, consumer): (&[u8], &[u8]),
+        group: &[u8],
+        consumer: &[u8],
         at_ms: u64,
     ) -> CommandResult {
         create_consumer(data, key, (group, consumer))?;
@@ -131,7 +132,7 @@ pub fn xclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
         let (key, group) = (key.into(), name.into());
         data.mutate(&Mutation::GroupSet { key, group, last_id, entries_read });
     }
-    claims.apply(data, key, (name, consumer), at_ms)?;
+    claims.apply(data, key, name, consumer, at_ms)?;
     note_consumer_seen(data, key, (name, consumer), shown > 0)
 }
 
@@ -182,6 +183,6 @@ pub fn xautoclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
     claims.deleted.iter().for_each(|id| reply_id(reply, *id));
     let gets_something = !claims.entries.is_empty();
     drop(pending);
-    claims.apply(data, key, (name, consumer), now_ms)?;
+    claims.apply(data, key, name, consumer, now_ms)?;
     note_consumer_seen(data, key, (name, consumer), gets_something)
 }

@@ -7,9 +7,9 @@ use holdfast_storage::types::stream::{Group, StreamId};
 
 use super::groups::check_names;
 use super::ids::{id, reply_entry, reply_id};
+use crate::blocking::{AwaitedValue, BlockingCommand};
 use crate::command_table::arguments::{OptionReader, integer_or};
 use crate::command_table::errors::CommandError;
-use crate::commands::blocking::{AwaitedValue, BlockingCommand};
 use crate::commands::context::{CommandResult, TypedValues};
 use crate::resp::{Arguments, ReplyWriter};
 
@@ -186,9 +186,9 @@ fn read(
         let has_some = match (read_from, request.reader) {
             (ReadFrom::After(last), _) => read_after(data, reply, key, last, count)?,
             (ReadFrom::New, Some(reader)) => {
-                read_new(data, reply, key, reader, (count, request.is_acknowledged))?
+                read_new(data, reply, key, reader, count, request.is_acknowledged)?
             }
-            (ReadFrom::Pending(last), Some(reader)) => read_pending(data, reply, key, reader, (last, count))?,
+            (ReadFrom::Pending(last), Some(reader)) => read_pending(data, reply, key, reader, last, count)?,
             (ReadFrom::New | ReadFrom::Pending(_), None) => {
                 unreachable!("only XREADGROUP asks for these entries")
             }
@@ -253,7 +253,8 @@ fn read_new(
     reply: &mut ReplyWriter<'_>,
     key: &[u8],
     (name, consumer): Reader<'_>,
-    (count, is_acknowledged): (usize, bool),
+    count: usize,
+    is_acknowledged: bool,
 ) -> CommandResult<bool> {
     let at_ms = data.now_ms();
     let (stream, group) = group_of(data, key, name)?;
@@ -307,7 +308,8 @@ fn read_pending(
     reply: &mut ReplyWriter<'_>,
     key: &[u8],
     (name, consumer): Reader<'_>,
-    (last, count): (StreamId, usize),
+    last: StreamId,
+    count: usize,
 ) -> CommandResult<bool> {
     create_consumer(data, key, (name, consumer))?;
     let at_ms = data.now_ms();

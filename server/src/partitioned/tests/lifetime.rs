@@ -3,7 +3,7 @@
 use super::super::lifetime::{create_set, delete_if_ended, name_set};
 use super::super::restore::Step;
 use super::*;
-use crate::commands::sorted_sets::place::score_to_bytes;
+use crate::partitioned::place::score_to_bytes;
 use crate::partitioned_set::PART_COUNT;
 
 #[test]

@@ -2,24 +2,15 @@
 //! something for them (BLPOP …). This state belongs to a slot and is guarded by the slot's lock. A slot
 //! without such clients has none of it.
 
-use std::any::Any;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::QueuedClient;
+
 /// Set to true when a key that the client watches has changed. One flag serves all keys that a client
 /// watches.
 pub type WatchFlag = Arc<AtomicBool>;
-
-/// A client that is blocked until a key holds something for it. What it needs is known to the server alone.
-pub trait QueuedClient: Any + Send + Sync {
-    /// The key was changed by a record of another node's log, so that no command on this node served the
-    /// client. The client must check the key itself.
-    fn recheck(&self);
-
-    /// Whether the client must also be notified when the key is deleted.
-    fn wants_deletion(&self) -> bool;
-}
 
 /// A blocked client, as it stands in a key's queue.
 pub type QueuedClientRef = Arc<dyn QueuedClient>;
@@ -164,21 +155,7 @@ mod tests {
     use std::sync::atomic::AtomicUsize;
 
     use super::*;
-
-    struct Client {
-        wants_deletion: bool,
-        looks: AtomicUsize,
-    }
-
-    impl QueuedClient for Client {
-        fn recheck(&self) {
-            self.looks.fetch_add(1, Ordering::Relaxed);
-        }
-
-        fn wants_deletion(&self) -> bool {
-            self.wants_deletion
-        }
-    }
+    use crate::slots::testing::Client;
 
     #[test]
     fn a_watcher_is_notified_until_it_stops_watching() {

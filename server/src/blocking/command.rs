@@ -5,8 +5,7 @@ use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
 
 use crate::command_table::arguments::float_or;
-use crate::command_table::errors::CommandError;
-use crate::commands::context::CommandResult;
+use crate::command_table::errors::{CommandError, CommandResult};
 use crate::resp::{Arguments, ReplyWriter};
 
 /// Takes elements from the command's keys, or only from the given key, and replies with them. Returns

@@ -1,43 +1,158 @@
-//! One command under the locks of its slots: alone, as part of a transaction, or called by a script.
+//! One command with its arguments, and how it runs under the locks of its slots: alone, as a part of a
+//! transaction, or called by a script. It stands below `request`, because scripts stand between the two.
 
 use std::sync::Arc;
 
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::slots::{LockedSlots, Refusal};
 
+use crate::audit;
 use crate::command_table::arguments::integer;
 use crate::command_table::errors::CommandError;
-use crate::command_table::{CommandSpec, Flag, keys, resolve};
+use crate::command_table::keys::{KeyIndexes, key_indexes_with_spec};
+use crate::command_table::{CommandId, CommandSpec, Flag, RowNumber, resolve};
 use crate::commands::context::{CommandResult, DataContext, Next, NodeContext};
 use crate::commands::locks;
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::dispatch::{Handler, handler};
 use crate::function_libraries::ScriptFlags;
 use crate::node::Node;
-use crate::resp::Arguments;
+use crate::resp::{Arguments, ReplyWriter};
 use crate::session::Session;
 
-/// Runs a command's handler under the locks of its slots.
-///
-/// # Errors
-/// The command's error. Nothing was changed then.
-#[inline]
-pub fn call_handler(
-    node: &Arc<Node>,
-    session: &mut Session,
-    handler: &Handler,
-    context: &mut DataContext<'_, '_>,
-    in_transaction: bool,
-) -> CommandResult<Next> {
-    context.data.begin(context.arguments);
-    let result = match handler {
-        // Nearly all requests.
-        Handler::Data(run) => run(context).map(|()| Next::Reply),
-        _ => call_any_handler(node, session, handler, context, in_transaction),
-    };
-    match context.data.take_refusal() {
-        None => result,
-        Some(why) => Err(refused_change(context, why)),
+/// A command as a client or a script has called it.
+#[derive(Clone, Copy)]
+pub struct Call<'c> {
+    /// The command.
+    pub id: CommandId,
+    /// Its row in the command table; for a container, that of the subcommand.
+    pub spec: &'static CommandSpec,
+    /// How it is run.
+    pub handler: &'static Handler,
+    /// Its name and arguments.
+    pub words: Arguments<'c>,
+}
+
+/// Where a command runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Within {
+    /// It is a request of its own.
+    Request,
+    /// Among the commands of a transaction or a script. It cannot wait there.
+    Group,
+}
+
+impl<'c> Call<'c> {
+    /// The call of a command that was resolved to this row.
+    #[inline]
+    pub fn new(id: CommandId, spec: &'static CommandSpec, words: Arguments<'c>) -> Self {
+        Self { id, spec, handler: handler(id), words }
+    }
+
+    /// The number of its row, for statistics.
+    pub fn row(&self) -> RowNumber {
+        RowNumber::of(self.id, self.spec)
+    }
+
+    /// The positions of its keys among its words.
+    pub fn key_indexes(&self) -> KeyIndexes<'c> {
+        key_indexes_with_spec(self.spec, self.words)
+    }
+
+    /// Its keys.
+    pub fn keys(&self) -> impl Iterator<Item = &'c [u8]> + use<'c> {
+        let words = self.words;
+        self.key_indexes().map(move |index| words[index])
+    }
+
+    /// Bytes of its words.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.words.iter().map(|word| word.len()).sum()
+    }
+
+    /// Whether it is a write, or runs a script that may write.
+    #[inline]
+    pub fn may_write(&self) -> bool {
+        self.spec.has(Flag::Write) || self.handler.runs_writing_script()
+    }
+
+    /// Runs the command while its slots are locked: deletes those of its keys that have expired, calls its
+    /// handler, and notes what clients with a cache must know. `elsewhere` runs what this layer cannot:
+    /// scripts, MIGRATE, and commands whose handler has come to a partitioned sorted set.
+    ///
+    /// # Errors
+    /// The command's error. Nothing was changed then, except by a script.
+    #[inline(always)]
+    pub fn run(
+        &self,
+        node: &Arc<Node>,
+        session: &mut Session,
+        context: &mut DataContext<'c, '_>,
+        within: Within,
+        elsewhere: impl FnOnce(&mut Session, &mut DataContext<'c, '_>) -> CommandResult<Next>,
+    ) -> CommandResult<Next> {
+        context.arguments = self.words;
+        match self.handler.uses_declared_keys() {
+            true => self.expire_keys(node, context.data),
+            false => audit::log_command(self.spec, self.words, &session.info),
+        }
+        let here = match self.handler {
+            // Nearly all requests.
+            Handler::Data(run) => {
+                context.data.begin(self.words);
+                Some(run(context).map(|()| Next::Reply))
+            }
+            Handler::Script(_) | Handler::Migrate => None,
+            handler => Some(call_any_handler(node, session, handler, context, within)),
+        };
+        let result = match here {
+            None | Some(Err(CommandError::Partitioned)) => elsewhere(session, context),
+            Some(result) => result,
+        };
+        if session.tracking_mode.is_some() && self.spec.has(Flag::Readonly) {
+            self.note_read(node, session);
+        }
+        if matches!(self.id, CommandId::Flushall | CommandId::Flushdb) {
+            node.tracking.on_flush();
+        }
+        match context.data.take_refusal() {
+            None => result,
+            Some(why) => Err(refused_change(context, why)),
+        }
+    }
+
+    /// Completes the reply of a command within a transaction or a script, where nothing waits: a blocking
+    /// command that has found nothing answers at once.
+    ///
+    /// # Errors
+    /// [`CommandError::NotInTransaction`] when its reply would come later.
+    pub fn reply_at_once(&self, next: &Next, reply: &mut ReplyWriter<'_>) -> CommandResult {
+        match (next, self.handler) {
+            (Next::Blocked, Handler::Blocking(command)) => command.write_null(reply),
+            (Next::Reply | Next::Close | Next::Blocked, _) => {}
+            (Next::ReplyLater(_) | Next::ReplyAfterWait(_) | Next::AnswerLater(_), _) => {
+                return Err(CommandError::NotInTransaction);
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes those of its keys that have expired, so that the command does not find them, and the log has
+    /// their deletion.
+    #[inline]
+    pub fn expire_keys(&self, node: &Node, data: &mut LockedSlots<'_>) {
+        if data.has_volatile_keys() {
+            delete_expired(node, data, self);
+        }
+    }
+
+    /// Has the client notified when one of the keys changes.
+    #[inline(never)]
+    fn note_read(&self, node: &Node, session: &Session) {
+        if session.may_cache_reads() {
+            node.tracking.note_read(session.info.id, self.keys());
+        }
     }
 }
 
@@ -47,8 +162,9 @@ fn call_any_handler(
     session: &mut Session,
     handler: &Handler,
     context: &mut DataContext<'_, '_>,
-    in_transaction: bool,
+    within: Within,
 ) -> CommandResult<Next> {
+    context.data.begin(context.arguments);
     match handler {
         Handler::Data(run)
         | Handler::Durable(run)
@@ -58,7 +174,7 @@ fn call_any_handler(
         | Handler::Plain(run) => run(context).map(|()| Next::Reply),
         Handler::Fenced => fenced(node, context).map(|()| Next::Reply),
         Handler::Node(run) | Handler::NodeSlotBySlot(run) => {
-            run(&mut NodeContext { call: context, node, session, in_transaction })
+            run(&mut NodeContext { call: context, node, session, in_transaction: within == Within::Group })
         }
         Handler::Blocking(command) => {
             let DataContext { arguments, data, reply, .. } = context;
@@ -74,9 +190,7 @@ fn call_any_handler(
                 (_, true) => Next::Reply,
             })
         }
-        // `execute.rs` runs these. One that gets here was called where it cannot run: MIGRATE in a
-        // transaction.
-        Handler::Script(_) | Handler::Migrate | Handler::Partition => Err(CommandError::NotInTransaction),
+        Handler::Script(_) | Handler::Migrate => unreachable!("`Call::run` passes these on"),
         // Of these only UNWATCH can be queued. The keys are unwatched when the transaction ends.
         Handler::Transaction => {
             context.reply.simple("OK");
@@ -118,27 +232,9 @@ fn fenced(node: &Arc<Node>, context: &mut DataContext<'_, '_>) -> CommandResult 
     run(context)
 }
 
-/// Deletes the expired keys among the declared ones, so that the command does not find them, and the log has
-/// their deletion.
-#[inline]
-pub fn expire_declared(
-    data: &mut LockedSlots<'_>,
-    spec: &'static CommandSpec,
-    arguments: Arguments<'_>,
-    node: &Node,
-) {
-    if data.has_volatile_keys() {
-        delete_expired(data, spec, arguments, node);
-    }
-}
-
 #[inline(never)]
-fn delete_expired(
-    data: &mut LockedSlots<'_>,
-    spec: &'static CommandSpec,
-    arguments: Arguments<'_>,
-    node: &Node,
-) {
+fn delete_expired(node: &Node, data: &mut LockedSlots<'_>, call: &Call<'_>) {
+    let spec = call.spec;
     // A write was admitted, so it deletes them in any case, even if the disk has become full since. Otherwise
     // it would treat an expired key as missing, and log a change that does not fit the stored value. A read
     // does not write to the log while writes are held back.
@@ -148,8 +244,7 @@ fn delete_expired(
         return;
     }
     let now_ms = data.now_ms();
-    for index in keys::key_indexes_with_spec(spec, arguments) {
-        let key = arguments[index];
+    for key in call.keys() {
         let keyspace = data.keyspace(key);
         if keyspace.volatile_len() > 0 && keyspace.is_expired(key, now_ms) {
             data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Expired });
@@ -209,7 +304,8 @@ impl ScriptFlags {
         node: &Node,
         data: &LockedSlots<'_>,
         config: &Config,
-        (read_only, is_out_of_memory): (bool, bool),
+        read_only: bool,
+        is_out_of_memory: bool,
     ) -> CommandResult {
         let refused = |why: &'static str| Err(CommandError::Text(why.into()));
         if self.no_cluster && node.cluster.is_some() {

@@ -8,12 +8,14 @@ use holdfast_storage::mutation::{DeleteReason, Mutation, SmallList};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::SortedSet;
 
-use super::part_restore::{close, delete, fill};
+use super::part_restore::{close, delete, fill, zparts};
 use super::place::{Place, score_to_bytes, split_score};
-use super::remove::remove_ranks;
+use crate::call::Call;
 use crate::command_table::arguments::{integer, is};
 use crate::command_table::errors::CommandError;
+use crate::command_table::{CommandId, Flag};
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
+use crate::commands::sorted_sets::remove::remove_ranks;
 use crate::databases::Databases;
 use crate::partitioned_set::{DIRECTORY_SCORE, Directory, PART_COUNT, SetId, for_each_name, open_key_of};
 use crate::platform::sabotage::{self, Switch};
@@ -25,8 +27,36 @@ pub const REPLY_BYTES_MAX: usize = 8 << 20;
 const _: () =
     assert!(REPLY_BYTES_MAX * PART_COUNT <= 512 << 20, "one node has the replies of all parts in memory");
 
+/// Runs the commands that need only this node's parts.
+///
+/// # Errors
+/// Theirs. [`CommandError::Partitioned`] for other commands.
+pub fn run(id: CommandId, context: &mut DataContext<'_, '_>) -> CommandResult {
+    match id {
+        CommandId::HfPart => part(context),
+        CommandId::HfZparts => zparts(context),
+        _ => Err(CommandError::Partitioned),
+    }
+}
+
+/// Checks a request of another node, and returns the most bytes of its reply. The limit for clients would
+/// leave that node with half a reply; `part_server.rs` refuses one that is longer than this.
+///
+/// # Errors
+/// When a part is not open, or is on its way to this node.
+pub fn check_request(data: &LockedSlots<'_>, call: &Call<'_>) -> CommandResult<usize> {
+    if data.has_arriving() {
+        // A command for this slot alone would have waited.
+        return Err(CommandError::TryAgain);
+    }
+    // A DEL may remove the key that says that a part is open together with the part, and may come twice.
+    let checked = if call.spec.has(Flag::Readonly) { usize::MAX } else { 1 };
+    call.keys().take(checked).try_for_each(|key| check_open(data, key))?;
+    Ok(REPLY_BYTES_MAX + 1)
+}
+
 /// The subcommands below, each with the key that it is about.
-pub fn part(context: &mut DataContext<'_, '_>) -> CommandResult {
+fn part(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, databases, rng } = context;
     if data.database() != DatabaseId::PARTS {
         return Err(CommandError::Text("ERR HF.PART is for the nodes of a cluster, not for clients".into()));
@@ -59,7 +89,7 @@ pub fn part(context: &mut DataContext<'_, '_>) -> CommandResult {
             reply.count(ranks.len());
             Ok(())
         }
-        (b"create", &[database, directory]) => create(data, reply, key, (database, directory), *databases),
+        (b"create", &[database, directory]) => create(data, reply, key, database, directory, *databases),
         (b"fill", step) => fill(data, reply, key, step, rng),
         (b"close", &[opening]) => close(data, reply, key, opening),
         (b"find", &[database]) => find(data, reply, key, database, *databases),
@@ -165,7 +195,8 @@ fn create(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     key: &[u8],
-    (database, member): (&[u8], &[u8]),
+    database: &[u8],
+    member: &[u8],
     databases: Databases,
 ) -> CommandResult {
     let (database, slot) = (databases.parse_id(database)?, SlotId::of_key(key));
@@ -283,7 +314,7 @@ fn named_among(
 ///
 /// # Errors
 /// A text for clients, because they see it.
-pub fn check_open(data: &LockedSlots<'_>, key: &[u8]) -> CommandResult {
+fn check_open(data: &LockedSlots<'_>, key: &[u8]) -> CommandResult {
     const NEVER: u64 = 0;
     let is_missing = |open_key: &[u8]| {
         !data.keyspace(key).contains(open_key, NEVER) && !sabotage::is_on(Switch::StaleDirectory)

@@ -7,18 +7,19 @@ use holdfast_cluster::view::Routes;
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_storage::log::KEY_BYTES_MAX;
 
+use super::outcome::Stop;
+use crate::call::Call;
+use crate::command_table::Flag;
 use crate::command_table::errors::{CommandError, CommandResult};
-use crate::command_table::{CommandSpec, Flag, keys};
 use crate::node::Node;
-use crate::resp::Arguments;
 use crate::route::{self, Request};
 use crate::scripting;
 use crate::session::Session;
 
 /// The routes of the cluster, as a request sees them. They are loaded when its checks begin, and again under
-/// the locks of its slots ([`Routed::has_moved`]). To load them once for a connection's whole turn would not
-/// be enough, because the checks also ask for the node's role and for moving slots as they are now. A client
-/// could be sent back to the master that has just sent it here, or get READONLY instead of MOVED.
+/// the locks of its slots ([`Routed::check_unmoved`]). To load them once for a connection's whole turn would
+/// not be enough, because the checks also ask for the node's role and for moving slots as they are now. A
+/// client could be sent back to the master that has just sent it here, or get READONLY instead of MOVED.
 pub(super) struct KnownRoutes {
     newest: Cache<Arc<ArcSwap<Routes>>, Arc<Routes>>,
     known: Arc<Routes>,
@@ -45,20 +46,20 @@ impl KnownRoutes {
 pub(super) fn check_route(
     node: &Node,
     session: &Session,
-    spec: &'static CommandSpec,
-    arguments: Arguments<'_>,
+    call: &Call<'_>,
     ids: &mut Vec<SlotId>,
     routes: Option<&KnownRoutes>,
 ) -> CommandResult<Routed> {
+    let spec = call.spec;
     ids.clear();
     let mut longest_key = 0;
     let mut add = |key: &[u8]| {
         longest_key = longest_key.max(key.len());
         ids.push(SlotId::of_key(key));
     };
-    match arguments {
+    match call.words {
         [_, key, ..] if spec.has(Flag::OneKey) => add(key),
-        _ => keys::key_indexes_with_spec(spec, arguments).for_each(|index| add(arguments[index])),
+        _ => call.keys().for_each(add),
     }
     if longest_key > KEY_BYTES_MAX && spec.has(Flag::Write) {
         return Err(CommandError::too_long("a key", KEY_BYTES_MAX));
@@ -90,7 +91,7 @@ pub(super) fn check_route(
             }
             let mut request = Request::new(spec, session);
             // A script without flags is not known to write. On a replica its first write is refused.
-            request.readonly_command &= !scripting::says_that_it_writes(node, arguments);
+            request.readonly_command &= !scripting::says_that_it_writes(node, call);
             route::may_serve(routes, slot, request, &node.config.snapshot())?;
         }
     }
@@ -102,7 +103,7 @@ pub(super) fn check_route(
 }
 
 /// The routes by which a request was admitted.
-#[must_use = "the slot may move before it is locked: ask `has_moved` then"]
+#[must_use = "the slot may move before it is locked: ask `check_unmoved` then"]
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Routed(*const Routes);
 
@@ -110,24 +111,26 @@ impl Routed {
     /// For a request without keys, or without a cluster.
     pub const ANYWHERE: Self = Self(std::ptr::null());
 
-    /// Judges `checked`, which says whether the request may write. `false`: this node has become a replica
-    /// since the request was routed here. When it is routed again, its client is sent to the new master.
-    /// Clients of a cluster do not expect READONLY.
+    /// Judges `checked`, which says whether the request may write. If this node has become a replica since
+    /// the request was routed here, it is routed again, and its client is sent to the new master. Clients of
+    /// a cluster do not expect READONLY.
     #[inline]
-    pub fn confirm(self, checked: CommandResult) -> CommandResult<bool> {
+    pub fn confirm(self, checked: CommandResult) -> Result<(), Stop> {
         match checked {
-            Err(CommandError::ReadOnly) if self != Self::ANYWHERE => Ok(false),
-            checked => checked.map(|()| true),
+            Err(CommandError::ReadOnly) if self != Self::ANYWHERE => Err(Stop::TryAgain),
+            checked => Ok(checked?),
         }
     }
 
-    /// Whether the routes have changed since. Call this while the request's slots are locked, and before
-    /// `routes` are refreshed in another way: a slot that was locked just after it had moved to another shard
-    /// no longer belongs to this node.
-    pub fn has_moved(self, routes: &mut Option<KnownRoutes>) -> bool {
+    /// Has the request tried again if the routes have changed since. Call this while its slots are locked,
+    /// and before `routes` are refreshed in another way: a slot that was locked just after it had moved to
+    /// another shard no longer belongs to this node.
+    #[inline]
+    pub fn check_unmoved(self, routes: &mut Option<KnownRoutes>) -> Result<(), Stop> {
         // `routes` has kept the old routes alive until now, so the new ones cannot have the same address.
-        self != Self::ANYWHERE
-            && routes.as_mut().is_some_and(|routes| Arc::as_ptr(routes.refresh()) != self.0)
+        let has_moved = self != Self::ANYWHERE
+            && routes.as_mut().is_some_and(|routes| Arc::as_ptr(routes.refresh()) != self.0);
+        if has_moved { Err(Stop::TryAgain) } else { Ok(()) }
     }
 }
 
@@ -138,8 +141,11 @@ mod tests {
     #[test]
     fn a_write_is_routed_again_when_the_node_has_become_a_replica_meanwhile() {
         let (routed, refused) = (Routed(std::ptr::dangling()), || Err(CommandError::ReadOnly));
-        assert_eq!((routed.confirm(Ok(())), routed.confirm(refused())), (Ok(true), Ok(false)));
-        assert_eq!(routed.confirm(Err(CommandError::Oom)), Err(CommandError::Oom));
-        assert_eq!(Routed::ANYWHERE.confirm(refused()), refused().map(|()| true), "FLUSHALL names no key");
+        assert!(matches!((routed.confirm(Ok(())), routed.confirm(refused())), (Ok(()), Err(Stop::TryAgain))));
+        assert!(matches!(routed.confirm(Err(CommandError::Oom)), Err(Stop::Refused(CommandError::Oom))));
+        assert!(
+            matches!(Routed::ANYWHERE.confirm(refused()), Err(Stop::Refused(_))),
+            "FLUSHALL names no key"
+        );
     }
 }

@@ -1,10 +1,12 @@
-//! Counts a worker's calls, and adds them to the node's statistics many at a time.
+//! Counts a worker's calls, and adds them to the node's statistics many at a time. Shows them in SLOWLOG,
+//! LATENCY and MONITOR.
 
 use std::sync::atomic::Ordering;
 
 use holdfast_storage::slots::Lookups;
 
-use crate::command_table::{CommandId, CommandSpec, RowNumber};
+use crate::call::Call;
+use crate::command_table::{CommandId, CommandSpec, Flag, RowNumber};
 use crate::node::Node;
 use crate::session::Session;
 use crate::stats::DurationBucket;
@@ -24,17 +26,10 @@ pub(super) struct Tally {
 impl Tally {
     /// Prepares for a call of this command. The counts of another command are added to the statistics first.
     #[inline]
-    pub fn switch_to(
-        &mut self,
-        id: CommandId,
-        spec: &'static CommandSpec,
-        node: &Node,
-        session: &Session,
-        now_ms: u64,
-    ) {
-        if !self.command.is_some_and(|(_, known)| std::ptr::eq(known, spec)) {
+    pub fn switch_to(&mut self, call: &Call<'_>, node: &Node, session: &Session, now_ms: u64) {
+        if !self.command.is_some_and(|(_, known)| std::ptr::eq(known, call.spec)) {
             self.add_to_stats(node, session, now_ms);
-            self.command = Some((id, spec));
+            self.command = Some((call.id, call.spec));
         }
     }
 
@@ -74,5 +69,24 @@ impl Tally {
         session.info.last_command_at_ms.store(now_ms, Ordering::Relaxed);
         session.info.set_last_command(row);
         *self = Self::default();
+    }
+}
+
+/// Shows the command to clients that run MONITOR.
+#[inline]
+pub(super) fn show_to_monitors(node: &Node, session: &Session, call: &Call<'_>) {
+    if node.monitors.has_any() && !call.spec.has(Flag::SkipMonitor) && !call.spec.has(Flag::Admin) {
+        node.show_to_monitors(call.words, session, false);
+    }
+}
+
+/// Enters a slow command for SLOWLOG and LATENCY.
+#[inline]
+pub(super) fn note_if_slow(node: &Node, session: &Session, call: &Call<'_>, nanoseconds: u64) {
+    const MILLISECOND: u64 = 1_000_000;
+    node.slowlog.add_if_slow(nanoseconds, call.id, call.words, &session.info);
+    if nanoseconds >= MILLISECOND {
+        let event = if call.spec.has(Flag::Fast) { "fast-command" } else { "command" };
+        node.latency.add_if_slow(event, nanoseconds / MILLISECOND);
     }
 }

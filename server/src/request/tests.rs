@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_cluster::change::Change;
-use holdfast_ids::{DatabaseId, SlotId, SlotRange};
+use holdfast_ids::{SlotId, SlotRange};
 use holdfast_storage::slots::{MoveState, Scratch};
 
-use super::{Outcome, note_slow_request};
+use super::Outcome;
+use super::tally::note_if_slow;
+use crate::call::Call;
 use crate::command_table::CommandId;
 use crate::commands::testing::Reply;
-use crate::partitioned_set::{Directory, SetId};
 use crate::platform;
 use crate::resp::Protocol;
 use crate::session::QueuePosition;
@@ -27,6 +28,22 @@ fn a_client_is_queued_only_when_the_lease_covers_that_there_was_nothing_to_take(
     // Another worker could have taken an element for the client between the unlocking of the slot and its
     // next try.
     assert_eq!(cluster.node.next_queue_number(), before + 1, "the client was queued");
+}
+
+#[test]
+fn a_request_that_is_tried_again_leaves_no_trace() {
+    let cluster = TestNode::cluster_with(&["--cluster-databases", "2"]);
+    let (mut alone, mut queues) = (cluster.client(), cluster.client());
+    assert_eq!(
+        ["MULTI", "SELECT 1", "GET k"].map(|command| queues.call(command)),
+        ["OK", "QUEUED", "QUEUED"]
+    );
+    cluster.end_lease();
+    for (client, command) in [(&mut alone, "GET k"), (&mut queues, "EXEC")] {
+        assert!(matches!(client.request(command), Outcome::RetryAfter(_)), "{command}");
+        assert!(client.output.bytes.is_empty() && client.session.database().0 == 0, "{command}");
+    }
+    assert_eq!(queues.session.transaction.as_ref().map(|transaction| transaction.queue.len()), Some(2));
 }
 
 #[test]
@@ -72,7 +89,7 @@ fn a_request_is_slow_from_the_thresholds_on() {
     let test = TestNode::open(&[&["--port", "0"][..], &options].concat());
     let (node, client, id) = (&test.node, test.client(), CommandId::Get);
     let noted = |nanoseconds| {
-        note_slow_request(node, &client.session, (id, id.spec()), &[b"GET", b"k"], nanoseconds);
+        note_if_slow(node, &client.session, &Call::new(id, id.spec(), &[b"GET", b"k"]), nanoseconds);
         let latest = node.latency.latest().pop().map(|event| (event.name, event.last_ms));
         (node.slowlog.len(), latest)
     };
@@ -302,32 +319,6 @@ fn monitor_shows_a_script_once_that_is_run_again() {
     let lines = String::from_utf8(lines).expect("text");
     let shown = ["EVAL", "INCR"].map(|name| lines.matches(&format!("\"{name}\"")).count());
     assert_eq!(shown, [2, 2], "{lines}");
-}
-
-#[test]
-fn other_nodes_may_ask_for_several_parts_at_once_when_all_of_them_are_open_and_here() {
-    let cluster = TestNode::cluster();
-    let (mut client, directory) = (cluster.client(), Directory::new(SetId(1)));
-    assert!(client.call("MGET a b").starts_with("CROSSSLOT"));
-    client.session.select(DatabaseId::PARTS);
-    let text = |key: Vec<u8>| String::from_utf8(key).expect("digits and letters");
-    let [one, other] = [0, 1].map(|part| text(directory.part_key(part)));
-    let [one_open, other_open] = [0, 1].map(|part| text(directory.open_key(part)));
-    let count = format!("HF.PART COUNT - + {one} {other}");
-    for (command, reply) in [
-        (format!("SET {one_open} 1"), "OK"),
-        (format!("ZADD {one} 1 a 2 b"), "2"),
-        (count.clone(), "partitioned sorted set"),
-        (format!("SET {other_open} 1"), "OK"),
-        (format!("ZADD {other} 1 c"), "1"),
-        (count.clone(), "3"),
-    ] {
-        let found = client.call(&command);
-        assert!(found.contains(reply), "{command}: {found}");
-    }
-    // Among several slots, one that is coming in from another shard would be taken as empty.
-    cluster.node.store.slots().set_move_state(directory.slot(1), MoveState::Arriving);
-    assert!(client.call(&count).starts_with("TRYAGAIN"));
 }
 
 /// The replies of a transaction with these commands.

@@ -11,10 +11,10 @@ use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::{StringRef, ValueRef};
 
 use super::place::{score_to_bytes, split_score};
-use super::range::stored;
 use crate::command_table::arguments::{MUST_BE_POSITIVE, at_least, cursor, integer, is};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext};
+use crate::commands::sorted_sets::range::stored;
 use crate::databases::Databases;
 use crate::partitioned_set::{Directory, SetId, for_each_name, new_opening, part_key_of};
 use crate::resp::ReplyWriter;
@@ -38,7 +38,7 @@ pub fn zparts(context: &mut DataContext<'_, '_>) -> CommandResult {
         (b"list", &[first]) => list(data, reply, *databases, cursor(first)?),
         (b"read", &[part, rank, count]) => {
             let number = |word| at_least(word, 0, MUST_BE_POSITIVE).map(|number| number as usize);
-            read(data, reply, part, (number(rank)?, number(count)?));
+            read(data, reply, part, number(rank)?, number(count)?);
             Ok(())
         }
         _ => Err(CommandError::unknown_subcommand(arguments)),
@@ -106,7 +106,7 @@ fn list(
 
 /// READ part rank count: members of a part from this rank on. Each follows its score, as HF.PART FILL takes
 /// them.
-fn read(data: &mut LockedSlots<'_>, reply: &mut ReplyWriter<'_>, part: &[u8], (rank, count): (usize, usize)) {
+fn read(data: &mut LockedSlots<'_>, reply: &mut ReplyWriter<'_>, part: &[u8], rank: usize, count: usize) {
     let selected = data.database();
     data.select(DatabaseId::PARTS);
     data.visit(SlotId::of_key(part), |keys| match keys.peek(part, NEVER) {

@@ -6,16 +6,15 @@ use holdfast_cluster::view::Routes;
 use holdfast_ids::SlotId;
 use smallvec::SmallVec;
 
-use super::outcome::{Delay, short_delay};
-use super::routed::check_route;
+use super::needs::check_queued;
+use super::outcome::Stop;
 use super::scratch::RunScratch;
-use crate::command_table::errors::{CommandError, CommandResult};
-use crate::command_table::{CommandId, CommandSpec, Flag, keys};
-use crate::config::Config;
-use crate::dispatch::{Handler, handler, is_unflagged_write};
-use crate::invoke::check_writable;
+use crate::call::Call;
+use crate::command_table::errors::CommandError;
+use crate::command_table::{CommandId, Flag};
+use crate::dispatch::{Handler, is_unflagged_write};
 use crate::node::Node;
-use crate::resp::{Arguments, Protocol};
+use crate::resp::Protocol;
 use crate::route::{self, Request};
 use crate::session::Session;
 use crate::{platform, scripting};
@@ -29,25 +28,23 @@ pub(super) enum Admitted {
     Run,
     /// It runs with EXEC.
     Queue,
-    /// It is tried again when this future ends.
-    RetryAfter(Delay),
 }
 
 /// Decides what happens to a request, or refuses it.
+#[inline(always)]
 pub(super) fn admit(
     node: &Arc<Node>,
     session: &mut Session,
-    id: CommandId,
-    spec: &'static CommandSpec,
-    arguments: Arguments<'_>,
+    call: &Call<'_>,
     scratch: &mut RunScratch,
-) -> CommandResult<Admitted> {
+) -> Result<Admitted, Stop> {
+    let spec = call.spec;
     if !session.authenticated && !node.password_required() {
         // The password was removed after the client had connected.
         session.authenticated = true;
     }
     if !session.authenticated && !spec.has(Flag::NoAuth) {
-        return Err(CommandError::NoAuth);
+        return Err(CommandError::NoAuth.into());
     }
     // A subscribed RESP2 client could not tell other replies from published messages.
     if session.protocol == Protocol::Resp2
@@ -58,101 +55,69 @@ pub(super) fn admit(
         let text = format!(
             "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
         );
-        return Err(CommandError::Text(text.into()));
+        return Err(CommandError::Text(text.into()).into());
     }
     if let Some(routes) = &mut scratch.routes
-        && waits_for_handover(node, routes.refresh(), session, spec, arguments)
+        && waits_for_handover(node, routes.refresh(), session, call)
     {
-        return Ok(Admitted::RetryAfter(short_delay()));
+        return Err(Stop::TryAgain);
     }
     if session.transaction.is_some() && !spec.has(Flag::NotQueued) {
         if spec.has(Flag::NoMulti) {
-            return Err(CommandError::NotInTransaction);
+            return Err(CommandError::NotInTransaction.into());
         }
         // A command that could not run is refused when it is queued, as Redis does. EXEC checks it again.
-        let routed = check_route(node, session, spec, arguments, &mut scratch.ids, scratch.routes.as_ref())?;
-        return Ok(match routed.confirm(check_queued(node, id, spec, arguments, scratch.config.load()))? {
-            true => Admitted::Queue,
-            false => Admitted::RetryAfter(short_delay()),
-        });
+        let RunScratch { ids, routes, config, .. } = scratch;
+        return check_queued(node, session, call, ids, routes.as_ref(), config.load())
+            .map(|_| Admitted::Queue);
     }
     // CLIENT UNPAUSE runs in any case. Otherwise no client could end a pause of all commands.
     if node.pause.is_on()
         && spec.name != "client|unpause"
         && let Some(released) =
-            node.pause.wait_if_held(may_write(node, session, id, spec, arguments), platform::wall_clock_ms())
+            node.pause.wait_if_held(may_write(node, session, call), platform::wall_clock_ms())
     {
-        return Ok(Admitted::RetryAfter(released));
+        return Err(Stop::Wait(released));
     }
-    if node.store.must_writes_wait() && !node.is_replica() && may_write(node, session, id, spec, arguments) {
-        return Ok(Admitted::RetryAfter(Box::pin(platform::sleep_ms(CHECKPOINT_DELAY_MS))));
+    if node.store.must_writes_wait() && !node.is_replica() && may_write(node, session, call) {
+        return Err(Stop::Wait(Box::pin(platform::sleep_ms(CHECKPOINT_DELAY_MS))));
     }
     Ok(Admitted::Run)
-}
-
-/// Checks whether a transaction may have this command now. Like a command that writes, a script that says
-/// that it writes is refused on a replica.
-pub(super) fn check_queued(
-    node: &Node,
-    id: CommandId,
-    spec: &CommandSpec,
-    arguments: Arguments<'_>,
-    config: &Config,
-) -> CommandResult {
-    if matches!(handler(id), Handler::Script(_)) && scripting::says_that_it_writes(node, arguments) {
-        node.may_write(config)?;
-    }
-    check_writable(node, spec, config)
 }
 
 /// Whether the request must wait, because it is for a slot that this node is about to serve. The old master
 /// would only redirect the client back here.
 #[inline]
-fn waits_for_handover(
-    node: &Node,
-    routes: &Routes,
-    session: &Session,
-    spec: &'static CommandSpec,
-    arguments: Arguments<'_>,
-) -> bool {
+fn waits_for_handover(node: &Node, routes: &Routes, session: &Session, call: &Call<'_>) -> bool {
     // While the cluster is down, a request does not wait for a slot that is on its way here.
     let is_slot_coming = node.store.slots().any_undecided() && routes.down.is_none();
-    (routes.taking_over || is_slot_coming) && needs_coming_slot(node, routes, session, spec, arguments)
+    (routes.taking_over || is_slot_coming) && needs_coming_slot(node, routes, session, call)
 }
 
 #[cold]
-fn needs_coming_slot(
-    node: &Node,
-    routes: &Routes,
-    session: &Session,
-    spec: &'static CommandSpec,
-    arguments: Arguments<'_>,
-) -> bool {
-    let request = Request { readonly_command: spec.has(Flag::Readonly), readonly_client: session.readonly };
+fn needs_coming_slot(node: &Node, routes: &Routes, session: &Session, call: &Call<'_>) -> bool {
+    let request =
+        Request { readonly_command: call.spec.has(Flag::Readonly), readonly_client: session.readonly };
     let slots = node.store.slots();
-    let waits = |slot: SlotId| route::waits_for_handover(routes, slot, request) || slots.is_undecided(slot);
-    keys::key_indexes_with_spec(spec, arguments).any(|index| waits(SlotId::of_key(arguments[index])))
+    call.keys()
+        .map(SlotId::of_key)
+        .any(|slot| route::waits_for_handover(routes, slot, request) || slots.is_undecided(slot))
 }
 
 /// Whether a pause of writes holds the request back. It holds PUBLISH back, too, because that reaches other
 /// nodes as a write does.
-fn may_write(
-    node: &Node,
-    session: &Session,
-    id: CommandId,
-    spec: &CommandSpec,
-    arguments: Arguments<'_>,
-) -> bool {
-    let may_write = |id: CommandId, spec: &CommandSpec, words: Arguments<'_>| match handler(id) {
-        Handler::Script(command) if command.runs() => scripting::may_write(node, *command, words),
-        _ => spec.has(Flag::Write) || is_unflagged_write(id),
+#[cold]
+fn may_write(node: &Node, session: &Session, call: &Call<'_>) -> bool {
+    let may_write = |call: &Call<'_>| match call.handler {
+        Handler::Script(command) if command.runs() => scripting::may_write(node, *command, call.words),
+        _ => call.spec.has(Flag::Write) || is_unflagged_write(call.id),
     };
-    match (&session.transaction, id) {
+    match (&session.transaction, call.id) {
         (Some(transaction), CommandId::Exec) => transaction.queue.iter().any(|command| {
             let words: SmallVec<[&[u8]; 8]> = command.arguments.iter().map(|word| &**word).collect();
-            may_write(command.id, command.id.spec_for(&words), &words)
+            may_write(&Call::new(command.id, command.id.spec_for(&words), &words))
         }),
-        _ => may_write(id, spec, arguments),
+        _ => may_write(call),
     }
 }
 

@@ -10,18 +10,22 @@ use std::sync::Arc;
 use holdfast_ids::{DatabaseId, Lsn};
 use holdfast_replication::links::connect::{BusConnection, adopt};
 use holdfast_replication::wire::frame_io::{FrameReader, FrameWriter};
+use holdfast_storage::slots::LockedSlots;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc};
 
+use super::entrance::OwnParts;
+use super::links::{Answers, Lost, patience_ms};
+use super::part::{self, REPLY_BYTES_MAX};
+use crate::call::Call;
 use crate::clients::ClientInfo;
-use crate::command_table::CommandError;
-use crate::commands::sorted_sets::part::REPLY_BYTES_MAX;
-use crate::execute::{self, Outcome, RunScratch};
+use crate::command_table::{CommandError, CommandId};
+use crate::commands::context::{CommandResult, DataContext, Next};
 use crate::node::Node;
-use crate::partitioned::{Answers, Lost, OwnParts, patience_ms};
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 use crate::reply_gate::Output;
+use crate::request::{Outcome, PartitionedSets, RunScratch};
 use crate::resp::{Answer, Protocol, ReplyWriter, RequestParser};
 use crate::session::Session;
 
@@ -37,7 +41,30 @@ const CHECK_MS: u64 = 50;
 struct Replies {
     bytes: Vec<u8>,
     lsn: Lsn,
-    truncations: u64,
+    era: u64,
+}
+
+/// What the requests of other nodes get: only this node's parts.
+struct ForNodes;
+
+impl PartitionedSets for ForNodes {
+    fn run(
+        &self,
+        _: &Arc<Node>,
+        _: &Session,
+        id: CommandId,
+        context: &mut DataContext<'_, '_>,
+    ) -> CommandResult<Next> {
+        part::run(id, context).map(|()| Next::Reply)
+    }
+
+    fn check_parts(&self, data: &LockedSlots<'_>, call: &Call<'_>) -> CommandResult<usize> {
+        part::check_request(data, call)
+    }
+
+    fn serve_node(&self, _: BusConnection) {
+        unreachable!("only workers accept connections");
+    }
 }
 
 /// A worker's server of parts.
@@ -58,7 +85,9 @@ impl PartServer {
             let log_moved = log_moved.clone();
             move || log_moved.notify_waiters()
         });
-        let (scratch, asker) = (RefCell::new(RunScratch::new(&node)), node.clients.unlisted());
+        let mut scratch = RunScratch::new(&node);
+        scratch.set_partitioned(Rc::new(ForNodes));
+        let (scratch, asker) = (RefCell::new(scratch), node.clients.unlisted());
         Rc::new(Self { node, scratch, asker, log_moved })
     }
 
@@ -121,7 +150,7 @@ impl PartServer {
     async fn run(&self, requests: &[u8]) -> Option<Replies> {
         let mut session = Session::new(self.asker.clone(), true);
         session.select(DatabaseId::PARTS);
-        let truncations = self.node.store.log().positions().truncations();
+        let era = self.node.store.log().positions().era();
         let (mut output, mut at) = (Output::default(), 0);
         self.run_for_a_while(&mut session, requests, &mut at, &mut output)?;
         while at < requests.len() {
@@ -132,7 +161,7 @@ impl PartServer {
         // The records of all nodes and clients that have asked by now are written together.
         platform::after_ready_tasks().await;
         let (bytes, lsn) = output.take_all();
-        Some(Replies { bytes, lsn, truncations })
+        Some(Replies { bytes, lsn, era })
     }
 
     fn run_for_a_while(
@@ -150,9 +179,13 @@ impl PartServer {
             let start = output.bytes.len();
             let outcome = match start > REPLIES_BYTES_MAX {
                 true => None,
-                false => {
-                    Some(execute::run_request(&self.node, session, request.arguments(), output, &mut scratch))
-                }
+                false => Some(crate::request::run_request(
+                    &self.node,
+                    session,
+                    request.arguments(),
+                    output,
+                    &mut scratch,
+                )),
             };
             let refusal = match outcome {
                 Some(Outcome::Done) if output.bytes.len() - start <= REPLY_BYTES_MAX => None,
@@ -192,9 +225,7 @@ impl PartServer {
             let moved = self.log_moved.notified();
             let is_reached = log.positions().reached(self.node.ack_level()) >= replies.lsn
                 || sabotage::is_on(Switch::PartsNotGated);
-            if log.positions().truncations() != replies.truncations && replies.lsn > Lsn::ZERO
-                || log.is_poisoned()
-            {
+            if log.positions().era() != replies.era && replies.lsn > Lsn::ZERO || log.is_poisoned() {
                 return false;
             }
             if is_reached {
@@ -287,8 +318,8 @@ mod tests {
     #[test]
     fn replies_are_given_up_when_no_command_waits_for_them_any_more() {
         let test = TestNode::standalone();
-        let truncations = test.node.store.log().positions().truncations();
-        let replies = Replies { bytes: Vec::new(), lsn: Lsn(u64::MAX), truncations };
+        let era = test.node.store.log().positions().era();
+        let replies = Replies { bytes: Vec::new(), lsn: Lsn(u64::MAX), era };
         let server = PartServer::new(test.node.clone());
         let waited = platform::within_ms(20_000, server.is_acknowledged(&replies, 10));
         assert_eq!(block_on(waited), Some(false));

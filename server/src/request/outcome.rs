@@ -3,12 +3,11 @@
 use std::future::Future;
 use std::pin::Pin;
 
-use holdfast_ids::Lsn;
+use holdfast_storage::log::ReplyPoint;
 
-use crate::blocked_client::Answer;
-use crate::command_table::RowNumber;
-use crate::platform;
-use crate::serve_blocked::BlockedRequest;
+use crate::blocking::Answer;
+use crate::blocking::BlockedRequest;
+use crate::command_table::{CommandError, RowNumber};
 
 /// What the connection's task does after a request.
 pub enum Outcome {
@@ -45,22 +44,27 @@ impl Outcome {
     pub(super) fn later(
         reply: impl Future<Output = Vec<u8>> + 'static,
         row: RowNumber,
-        (lsn, truncations): (Lsn, u64),
+        point: ReplyPoint,
         ends_with_client: bool,
     ) -> Self {
-        let reply = Box::pin(async move { Answer { bytes: reply.await, lsn, truncations } });
+        let reply = Box::pin(async move { Answer { bytes: reply.await, point } });
         Self::Later(LaterReply { reply, row, ends_with_client, is_wanted: true })
-    }
-
-    /// The request is tried again after 2 ms, because this node is becoming master or replica, or hands its
-    /// slots over. That goes on until the route says which.
-    pub(super) fn retry_soon() -> Self {
-        Self::RetryAfter(short_delay())
     }
 }
 
-/// Ends after 2 ms.
-pub(super) fn short_delay() -> Delay {
-    const DELAY_MS: u64 = 2;
-    Box::pin(platform::sleep_ms(DELAY_MS))
+/// Why a request has not run to its end.
+pub(super) enum Stop {
+    /// The client gets this error.
+    Refused(CommandError),
+    /// This node is becoming master or replica, a slot moves, or a long script holds it. The request has
+    /// changed nothing, and is tried again in a moment.
+    TryAgain,
+    /// The same, when this future ends.
+    Wait(Delay),
+}
+
+impl From<CommandError> for Stop {
+    fn from(error: CommandError) -> Self {
+        Self::Refused(error)
+    }
 }

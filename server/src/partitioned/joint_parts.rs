@@ -223,13 +223,16 @@ mod tests {
     use holdfast_ids::DatabaseId;
 
     use super::*;
-    use crate::commands::sorted_sets::place::score_to_bytes;
     use crate::commands::testing::CommandTester;
+    use crate::partitioned::place::score_to_bytes;
     use crate::resp::{Answer, Protocol};
 
     #[test]
     fn several_parts_are_read_as_one_sorted_set() {
-        let (mut slots, mut rng) = (CommandTester::new(Protocol::Resp2), Rng::with_seed(3));
+        let (mut slots, mut rng) = (
+            CommandTester::new(Protocol::Resp2).with_partitioned(crate::partitioned::part::run),
+            Rng::with_seed(3),
+        );
         slots.database = DatabaseId::PARTS;
         for number in 0..900 {
             let (part, score) = (["a", "b", "c"][rng.usize(..3)], rng.u8(..30));

@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Cache};
 use holdfast_ids::{Lsn, SlotId};
+use holdfast_replication::links::connect::BusConnection;
 use holdfast_storage::log::ELEMENT_BYTES_MAX;
 use holdfast_storage::prefetch_batch::PrefetchBatch;
 use holdfast_storage::slots::Scratch;
 use tokio::sync::watch::Receiver;
 
+use super::hook::PartitionedSets;
 use super::routed::KnownRoutes;
 use super::tally::Tally;
-use super::turn_clock::TurnClock;
 use crate::command_table::LastName;
 use crate::config::Config;
 use crate::key_events::Recorder;
 use crate::node::Node;
-use crate::partitioned::Entrance;
 use crate::platform;
 use crate::resp::Limits;
 use crate::session::Session;
@@ -33,18 +33,23 @@ pub struct RunScratch {
     pub(super) config: Cache<Arc<ArcSwap<Config>>, Arc<Config>>,
     pub(super) routes: Option<KnownRoutes>,
     pub(super) events: Recorder,
-    pub(super) clock: TurnClock,
-    pub(super) tally: Tally,
     pub(super) last_name: LastName,
+    pub(super) turn: Turn,
+}
+
+/// What the work of a request may use while its slots are locked.
+#[derive(Default)]
+pub(super) struct Turn {
+    pub clock: TurnClock,
+    pub tally: Tally,
     /// All checks were passed, and the request's handler was called.
-    pub(super) is_called: bool,
+    pub is_called: bool,
     /// The LSN that the reply waits for when the handler answers with an error: an error shows the state of
     /// the slots, too.
-    pub(super) shown_lsn: Lsn,
+    pub shown_lsn: Lsn,
     /// For a request that may block its client: is notified of changes of roles.
-    pub(super) roles: Option<Receiver<()>>,
-    /// The worker's way to the parts of partitioned sorted sets.
-    pub entrance: Rc<Entrance>,
+    pub roles: Option<Receiver<()>>,
+    pub partitioned: Option<Rc<dyn PartitionedSets>>,
 }
 
 impl RunScratch {
@@ -58,13 +63,20 @@ impl RunScratch {
             config: node.config.cached(),
             routes: node.cluster.as_ref().map(|cluster| KnownRoutes::new(cluster.routes())),
             events: Recorder::default(),
-            clock: TurnClock::default(),
-            tally: Tally::default(),
             last_name: LastName::default(),
-            is_called: false,
-            shown_lsn: Lsn::ZERO,
-            roles: None,
-            entrance: Rc::default(),
+            turn: Turn::default(),
+        }
+    }
+
+    /// Lets requests use partitioned sorted sets.
+    pub fn set_partitioned(&mut self, sets: Rc<dyn PartitionedSets>) {
+        self.turn.partitioned = Some(sets);
+    }
+
+    /// Begins to serve another node, which asks for parts of partitioned sorted sets.
+    pub fn serve_node(&self, connection: BusConnection) {
+        if let Some(sets) = &self.turn.partitioned {
+            sets.serve_node(connection);
         }
     }
 
@@ -75,23 +87,67 @@ impl RunScratch {
 
     /// Begins a connection's turn, in which several of its requests run, one right after the other.
     pub fn begin_turn(&mut self) {
-        self.clock.begin();
+        self.turn.clock.begin();
     }
 
     /// Whether the turn has lasted so long that the worker's other clients must get theirs.
     pub fn is_long(&self) -> bool {
         const TURN_NS_MAX: u64 = 2_000_000;
-        self.clock.turn_ns() > TURN_NS_MAX
+        self.turn.clock.turn_ns() > TURN_NS_MAX
     }
 
     /// Ends the turn: adds what was counted in it to the node's statistics.
     pub fn end_turn(&mut self, node: &Node, session: &Session) {
-        self.tally.add_to_stats(node, session, self.clock.wall_ms());
+        self.turn.tally.add_to_stats(node, session, self.turn.clock.wall_ms());
     }
 
     /// The limits for parsing the client's next request.
     pub fn request_limits(&mut self, session: &Session) -> Limits {
         let bulk_max = self.config.load().proto_max_bulk_len.min(ELEMENT_BYTES_MAX);
         Limits { authenticated: session.authenticated, bulk_max }
+    }
+}
+
+/// The time, as a connection's turn sees it. It is read once per request, because the end of one request is
+/// the beginning of the next.
+#[derive(Default)]
+pub(super) struct TurnClock {
+    /// The latest reading, monotonic clock.
+    pub now_ns: u64,
+    /// When the turn began.
+    began_ns: u64,
+    /// How far the wall clock was ahead of the monotonic one when it was last read, and when that was.
+    wall_ahead_ns: i64,
+    wall_read_ns: u64,
+}
+
+impl TurnClock {
+    /// How long a reading of the wall clock is used. The clock may be set, so it is read again and again.
+    const WALL_PERIOD_NS: u64 = 5_000_000;
+
+    /// Begins a turn.
+    pub fn begin(&mut self) {
+        let now_ns = self.read();
+        self.began_ns = now_ns;
+        if now_ns - self.wall_read_ns >= Self::WALL_PERIOD_NS || self.wall_read_ns == 0 {
+            self.wall_ahead_ns = (platform::wall_clock_us() as i64).saturating_mul(1000) - now_ns as i64;
+            self.wall_read_ns = now_ns;
+        }
+    }
+
+    /// Reads the clock.
+    pub fn read(&mut self) -> u64 {
+        self.now_ns = platform::monotonic_ns();
+        self.now_ns
+    }
+
+    /// How long the turn has lasted, as of the latest reading.
+    pub fn turn_ns(&self) -> u64 {
+        self.now_ns.saturating_sub(self.began_ns)
+    }
+
+    /// The wall clock at the latest reading.
+    pub fn wall_ms(&self) -> u64 {
+        self.now_ns.saturating_add_signed(self.wall_ahead_ns) / 1_000_000
     }
 }

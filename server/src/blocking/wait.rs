@@ -5,19 +5,19 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_ids::Lsn;
+use holdfast_storage::log::ReplyPoint;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+
+use crate::clients::Unblock;
 
 /// A reply, and how far the log must be before the client may see it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answer {
     /// Encoded for the client.
     pub bytes: Vec<u8>,
-    /// The LSN that must be safe before the reply is sent.
-    pub lsn: Lsn,
-    /// How often the log had been truncated when the reply was made. After another truncation the reply may
-    /// tell of changes that were taken back, so it is not sent.
-    pub truncations: u64,
+    /// What it shows.
+    pub point: ReplyPoint,
 }
 
 #[derive(PartialEq, Eq, Debug)]
@@ -50,21 +50,16 @@ pub struct BlockedClient {
     timeout_reply: Vec<u8>,
     /// The LSN that this reply waits for, because it says that there was nothing to take.
     shown_lsn: AtomicU64,
-    truncations: u64,
+    era: u64,
 }
 
 impl BlockedClient {
-    /// A blocked client. It gets `timeout_reply` after its timeout. `lsn` and `truncations` describe the log
-    /// when there was nothing to take.
-    pub fn new(timeout_reply: Vec<u8>, lsn: Lsn, truncations: u64) -> Self {
+    /// A blocked client. It gets `timeout_reply` after its timeout. `point` is where the log was when there
+    /// was nothing to take.
+    pub fn new(timeout_reply: Vec<u8>, point: ReplyPoint) -> Self {
+        let ReplyPoint { lsn, era } = point;
         let shown_lsn = AtomicU64::new(lsn.0);
-        Self {
-            state: Mutex::new(WaitState::Waits),
-            changed: Notify::new(),
-            timeout_reply,
-            shown_lsn,
-            truncations,
-        }
+        Self { state: Mutex::new(WaitState::Waits), changed: Notify::new(), timeout_reply, shown_lsn, era }
     }
 
     /// Raises the LSN that the reply after a timeout waits for.
@@ -105,15 +100,6 @@ impl BlockedClient {
         self.changed.notify_one();
     }
 
-    /// Ends the wait because of its timeout; `false`: the client no longer waits, or is being served.
-    pub fn time_out(&self) -> bool {
-        let is_ended = self.end_with(self.timeout_reply.clone());
-        if !is_ended {
-            self.set_if_not_served(IfNotServed::TimesOut);
-        }
-        is_ended
-    }
-
     /// While the client is being served: sets how it goes on if there is nothing for it.
     fn set_if_not_served(&self, next: IfNotServed) -> bool {
         self.change(|state| {
@@ -122,16 +108,10 @@ impl BlockedClient {
     }
 
     fn end(&self, bytes: Vec<u8>) -> Answer {
-        Answer { bytes, lsn: Lsn(self.shown_lsn.load(Ordering::Relaxed)), truncations: self.truncations }
-    }
-
-    /// Ends the wait with this reply; `false`: the client no longer waits, or is being served.
-    pub fn end_with(&self, bytes: Vec<u8>) -> bool {
-        let answer = self.end(bytes);
-        let is_ended =
-            self.change(|state| (*state == WaitState::Waits).then_some(WaitState::Answered(answer)));
-        self.changed.notify_one();
-        is_ended
+        Answer {
+            bytes,
+            point: ReplyPoint { lsn: Lsn(self.shown_lsn.load(Ordering::Relaxed)), era: self.era },
+        }
     }
 
     /// Ends the wait without an answer; `false`: the client has its answer, or is being served.
@@ -181,16 +161,36 @@ impl BlockedClient {
     }
 }
 
+impl Unblock for BlockedClient {
+    fn time_out(&self) -> bool {
+        let is_ended = self.end_with(self.timeout_reply.clone());
+        if !is_ended {
+            self.set_if_not_served(IfNotServed::TimesOut);
+        }
+        is_ended
+    }
+
+    fn end_with(&self, bytes: Vec<u8>) -> bool {
+        let answer = self.end(bytes);
+        let is_ended =
+            self.change(|state| (*state == WaitState::Waits).then_some(WaitState::Answered(answer)));
+        self.changed.notify_one();
+        is_ended
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const POINT: ReplyPoint = ReplyPoint { lsn: Lsn(7), era: 1 };
+
     fn answer(text: &str) -> Answer {
-        Answer { bytes: text.into(), lsn: Lsn(7), truncations: 1 }
+        Answer { bytes: text.into(), point: POINT }
     }
 
     fn blocked_client() -> BlockedClient {
-        BlockedClient::new(b"nothing".to_vec(), Lsn(7), 1)
+        BlockedClient::new(b"nothing".to_vec(), POINT)
     }
 
     fn outcome(client: &BlockedClient) -> Option<Answer> {

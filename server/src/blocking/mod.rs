@@ -1,0 +1,26 @@
+//! Clients that are blocked until there is something to take: BLPOP and its relatives, XREAD, XREADGROUP.
+//!
+//! 1. The command finds nothing ([`BlockingCommand::take`]). Its request queues the client under its keys,
+//!    while it still holds their slots ([`BlockedRequest::begin`]). In a transaction or a script no command
+//!    waits.
+//! 2. A later command changes one of the keys. Before it commits, it takes the element for the client
+//!    ([`serve`]): either both the adding and the taking are logged, or neither. To wake the client so that
+//!    it runs its command again would not do, because another client's LPOP could come first.
+//! 3. After the commit the client gets its answer ([`Served::finish`]), which waits for the log like any
+//!    other.
+//!
+//! The modules are in layer order, lowest first.
+
+/// What a blocking command consists of.
+mod command;
+/// How one wait ends: the first of an element, the timeout, CLIENT UNBLOCK and a disconnect decides.
+mod wait;
+/// A client in the queues of its keys.
+mod queued;
+/// Serves the queues of keys that have changed.
+mod serving;
+
+pub use command::{AwaitedValue, BlockingCommand, keys_to_check, seconds};
+pub use queued::BlockedRequest;
+pub use serving::{Served, commit_and_serve, serve};
+pub use wait::Answer;

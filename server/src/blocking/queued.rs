@@ -1,0 +1,256 @@
+//! A blocked client in the queues of its keys: as the slots hold it, and as its connection does.
+
+use std::sync::Arc;
+
+use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_storage::log::{AppendError, ReplyPoint};
+use holdfast_storage::mutation::{DeleteReason, Mutation};
+use holdfast_storage::slots::{LockedSlots, QueuedClient, QueuedClientRef, Serving};
+use holdfast_storage::types::ValueRef;
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+use tokio::sync::watch::Receiver;
+
+use super::command::{AwaitedValue, BlockingCommand};
+use super::wait::{Answer, BlockedClient};
+use crate::clients::{ClientInfo, Unblock};
+use crate::command_table::errors::{CommandError, CommandResult};
+use crate::command_table::{CommandId, RowNumber};
+use crate::node::Node;
+use crate::platform;
+use crate::resp::{Arguments, Protocol, ReplyWriter};
+use crate::session::{QueuePosition, Session};
+
+/// The longest wait, ms: a hundred years.
+const WAIT_MS_MAX: u64 = 100 * 365 * 24 * 3600 * 1000;
+
+/// A blocked client, as the slots of its keys hold it.
+struct QueueEntry {
+    node: Arc<Node>,
+    client: Arc<ClientInfo>,
+    blocked: Arc<BlockedClient>,
+    id: CommandId,
+    command: &'static BlockingCommand,
+    arguments: Arc<[Box<[u8]>]>,
+    protocol: Protocol,
+    /// Between `serve` and `finish`: its reply, and how many nanoseconds it took to serve it.
+    taken: Mutex<(Vec<u8>, u64)>,
+}
+
+impl QueueEntry {
+    fn words(&self) -> SmallVec<[&[u8]; 8]> {
+        self.arguments.iter().map(|word| &**word).collect()
+    }
+}
+
+impl QueuedClient for QueueEntry {
+    fn recheck(&self) {
+        self.blocked.recheck();
+    }
+
+    fn wants_deletion(&self) -> bool {
+        self.command.awaited == AwaitedValue::Group
+    }
+
+    fn can_take(&self, value: Option<ValueRef<'_>>) -> bool {
+        self.command.can_take(value)
+    }
+
+    fn destination(&self) -> Option<SlotId> {
+        self.command.destination.map(|index| SlotId::of_key(&self.arguments[index]))
+    }
+
+    fn serve(&self, data: &mut LockedSlots<'_>, key: &[u8]) -> Serving {
+        // Checked before anything is taken, because an element that was taken for a client that has left is
+        // lost.
+        if self.client.has_left() || !self.blocked.begin_serving() {
+            return Serving::Gone;
+        }
+        if let Some(index) = self.command.destination {
+            // As before any command, an expired key is deleted first, and the log says so.
+            let destination = &*self.arguments[index];
+            if data.keyspace(destination).is_expired(destination, data.now_ms()) {
+                data.mutate(&Mutation::Delete { key: destination.into(), reason: DeleteReason::Expired });
+            }
+        }
+        let (began_ns, words, mut bytes) = (platform::monotonic_ns(), self.words(), Vec::new());
+        let mut reply = ReplyWriter::new(&mut bytes, self.protocol);
+        data.begin(&words);
+        let taken = (self.command.take)(data, &mut reply, &words, Some(key));
+        // An element that the log's disk has no space for stays where it is.
+        match data.take_refusal().map_or(taken, |why| Err(CommandError::refused(why))) {
+            Ok(true) => {}
+            Ok(false) => {
+                self.blocked.not_served();
+                return Serving::Nothing;
+            }
+            Err(error) => {
+                reply.truncate_to(0);
+                reply.error(&error);
+            }
+        }
+        *self.taken.lock() = (bytes, platform::monotonic_ns().saturating_sub(began_ns));
+        Serving::Taken
+    }
+
+    fn finish(&self, committed: &Result<Lsn, AppendError>, era: u64) {
+        let (mut bytes, nanoseconds) = std::mem::take(&mut *self.taken.lock());
+        // Before the answer, so that a client that has it finds its command in the slow log.
+        self.node.slowlog.add_if_slow(nanoseconds, self.id, &self.words(), &self.client);
+        let lsn = committed.as_ref().copied().unwrap_or_else(|error| {
+            bytes.clear();
+            ReplyWriter::new(&mut bytes, self.protocol).error(&CommandError::misconf(error));
+            Lsn::ZERO
+        });
+        self.blocked.answer(Answer { bytes, point: ReplyPoint { lsn, era } });
+    }
+}
+
+/// A blocked client. Dropping this removes it from the queues of all its keys.
+pub struct BlockedRequest {
+    node: Arc<Node>,
+    client: Arc<ClientInfo>,
+    blocked: Arc<BlockedClient>,
+    command: CommandId,
+    database: DatabaseId,
+    keys: Vec<Box<[u8]>>,
+    queue_position: QueuePosition,
+    roles: Option<Receiver<()>>,
+    /// Whether the client gets the reply at all (CLIENT REPLY).
+    pub is_wanted: bool,
+}
+
+impl BlockedRequest {
+    /// Counts the error with which the wait has ended, if it is one, as for a command that fails at once.
+    pub fn count_error(&self, reply: &[u8]) {
+        self.node.stats.count_late_reply(RowNumber::of(self.command, self.command.spec()), reply);
+    }
+
+    /// Puts the client into the queues of the arguments at `keys`, whose slots are held; at its old position
+    /// if it was blocked before. Once the slots are unlocked, another worker may take an element for it,
+    /// which is lost if the result is dropped. `roles` must have been created before the check whether this
+    /// node serves the slots.
+    ///
+    /// # Errors
+    /// When the timeout cannot be read.
+    #[inline(never)]
+    pub fn begin(
+        node: &Arc<Node>,
+        session: &mut Session,
+        command: &'static BlockingCommand,
+        words: Arguments<'_>,
+        keys: impl Iterator<Item = usize>,
+        data: &mut LockedSlots<'_>,
+        roles: Option<Receiver<()>>,
+    ) -> CommandResult<Box<Self>> {
+        let id = CommandId::lookup(words[0]).ok_or_else(|| CommandError::unknown_command(words))?;
+        let mut queue_position = match session.queue_position.take() {
+            Some(position) => position,
+            None => last_position(node, (command.timeout_ms)(words)?.unwrap_or(0)),
+        };
+        let (protocol, mut bytes) = (session.protocol, Vec::new());
+        // As in Redis, this is the reply after every timeout, even if the command has another one for a
+        // missing element.
+        ReplyWriter::new(&mut bytes, protocol).null_array();
+        let blocked = Arc::new(BlockedClient::new(bytes, data.reply_point()));
+        let mut arguments: Arc<[Box<[u8]>]> = words.iter().map(|&word| word.into()).collect();
+        if let (Some(fix_arguments), Some(arguments)) = (command.fix_arguments, Arc::get_mut(&mut arguments))
+        {
+            fix_arguments(data, arguments);
+        }
+        queue_position.arguments = command.fix_arguments.map(|_| arguments.clone());
+        // It waits for the keys that it takes from, not for the one that it moves the element to.
+        let mut keys: Vec<Box<[u8]>> = keys
+            .filter(|index| command.destination != Some(*index))
+            .map(|index| arguments[index].clone())
+            .collect();
+        keys.sort_unstable();
+        keys.dedup();
+        let (node, client, database) = (node.clone(), session.info.clone(), data.database());
+        let entry: QueuedClientRef = Arc::new(QueueEntry {
+            node: node.clone(),
+            client: client.clone(),
+            blocked: blocked.clone(),
+            id,
+            command,
+            arguments,
+            protocol,
+            taken: Mutex::default(),
+        });
+        keys.iter().for_each(|key| data.enqueue_client(key, queue_position.number, &entry));
+        *client.blocked.lock() = Some(blocked.clone());
+        Ok(Box::new(Self {
+            node,
+            client,
+            blocked,
+            command: id,
+            database,
+            keys,
+            queue_position,
+            roles,
+            is_wanted: true,
+        }))
+    }
+
+    /// Waits for the client's answer. `None`: the request must be run again, because another node may serve
+    /// the slot by now, or this node has another role.
+    pub async fn wait(&mut self) -> Option<Answer> {
+        let mut left_ms = self
+            .queue_position
+            .deadline_ms
+            .map(|deadline_ms| deadline_ms.saturating_sub(platform::monotonic_ms()));
+        loop {
+            let roles = self.roles.as_mut();
+            tokio::select! {
+                biased;
+                answer = self.blocked.answered() => return answer,
+                () = platform::sleep_ms(left_ms.unwrap_or(0)), if left_ms.is_some() => {
+                    // If something is being taken for the client right now, it still gets that.
+                    self.blocked.time_out();
+                    left_ms = None;
+                }
+                role_changed = role_changed(roles) => {
+                    if !role_changed {
+                        self.roles = None;
+                    } else if self.blocked.leave() {
+                        return None;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Raises the LSN that the reply after a timeout waits for, because that reply says that there was
+    /// nothing to take.
+    pub fn raise_shown_lsn(&self, lsn: Lsn) {
+        self.blocked.raise_shown_lsn(lsn);
+    }
+
+    /// The client's position in the queue, for running the request again.
+    pub fn queue_position(&self) -> QueuePosition {
+        self.queue_position.clone()
+    }
+}
+
+/// Waits for a change of roles. `false`: no more changes will be reported.
+async fn role_changed(roles: Option<&mut Receiver<()>>) -> bool {
+    match roles {
+        Some(roles) => roles.changed().await.is_ok(),
+        None => std::future::pending().await,
+    }
+}
+
+impl Drop for BlockedRequest {
+    fn drop(&mut self) {
+        self.blocked.leave();
+        *self.client.blocked.lock() = None;
+        let slots = self.node.store.slots();
+        self.keys.iter().for_each(|key| slots.dequeue_client(self.database, key, self.queue_position.number));
+    }
+}
+
+/// A position behind all other clients.
+fn last_position(node: &Node, timeout_ms: u64) -> QueuePosition {
+    let deadline_ms = (timeout_ms > 0).then(|| platform::monotonic_ms() + timeout_ms.min(WAIT_MS_MAX));
+    QueuePosition { number: node.next_queue_number(), deadline_ms, arguments: None }
+}

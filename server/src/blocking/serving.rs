@@ -1,0 +1,156 @@
+//! Serves the queues of keys that have changed. The client that came first is served first, whichever worker
+//! it belongs to.
+
+use holdfast_ids::{Lsn, SlotId};
+use holdfast_storage::log::{AppendError, ReplyPoint};
+use holdfast_storage::slots::{DatabaseKey, LockedSlots, QueuedClientRef, Scratch, Serving};
+use smallvec::SmallVec;
+
+use crate::key_events::Recorder;
+use crate::node::Node;
+
+/// The clients that were served, and what is left to do when the slots are unlocked. Nearly always there is
+/// nothing.
+#[must_use = "the clients wait for `finish`"]
+pub struct Served(Option<Box<ServedClients>>);
+
+struct ServedClients {
+    clients: SmallVec<[QueuedClientRef; 1]>,
+    /// The log's era and the wall clock when they were served.
+    era: u64,
+    now_ms: u64,
+    /// Keys whose next client moves the element to a slot that is not held.
+    left: Vec<DatabaseKey>,
+}
+
+/// Serves the clients that wait for keys which the command has changed. Called when the command is done,
+/// before its records are committed.
+#[inline]
+pub fn serve(data: &mut LockedSlots<'_>) -> Served {
+    Served(data.take_changed_key().map(|first| serve_all(data, first)))
+}
+
+/// Commits changes that no client's request has made, such as an expiry. Blocked clients are served with
+/// them, and the messages of `events` are published when they are safe.
+///
+/// # Errors
+/// As [`LockedSlots::commit`].
+pub fn commit_and_serve(
+    node: &Node,
+    mut data: LockedSlots<'_>,
+    events: Option<&Recorder>,
+) -> Result<Lsn, AppendError> {
+    let served = serve(&mut data);
+    let committed = commit(node, data, events);
+    served.finish(node, &committed);
+    committed
+}
+
+fn commit(node: &Node, data: LockedSlots<'_>, events: Option<&Recorder>) -> Result<Lsn, AppendError> {
+    let era = data.era();
+    let lsn = data.commit()?;
+    if let Some(events) = events {
+        node.key_event_queue.push(ReplyPoint { lsn, era }, events.take());
+    }
+    Ok(lsn)
+}
+
+#[cold]
+fn serve_all(data: &mut LockedSlots<'_>, first: DatabaseKey) -> Box<ServedClients> {
+    let (selected, era, now_ms) = (data.database(), data.era(), data.now_ms());
+    let mut served = Box::new(ServedClients { clients: SmallVec::new(), era, now_ms, left: Vec::new() });
+    let mut next = Some(first);
+    while let Some(changed) = next {
+        data.select(changed.database);
+        serve_key(data, changed, &mut served);
+        next = data.take_changed_key();
+    }
+    data.select(selected);
+    served
+}
+
+fn serve_key(data: &mut LockedSlots<'_>, changed: DatabaseKey, served: &mut ServedClients) {
+    if !data.may_change() {
+        return;
+    }
+    let (key, mut place) = (&*changed.key, 0);
+    while let Some((number, client)) = data.queued_client(key, place).cloned() {
+        let value = data.keyspace(key).peek(key, data.now_ms());
+        if value.is_none() && !data.is_deletion_awaited(key) {
+            return;
+        }
+        if !client.can_take(value) {
+            place += 1;
+            continue;
+        }
+        if client.destination().is_some_and(|slot| !data.holds(slot)) {
+            return served.left.push(changed);
+        }
+        match client.serve(data, key) {
+            Serving::Nothing => place += 1,
+            Serving::Gone => data.dequeue_client(key, number),
+            Serving::Taken => {
+                data.dequeue_client(key, number);
+                served.clients.push(client);
+            }
+        }
+    }
+}
+
+impl Served {
+    /// Gives the served clients their answers, after the records were committed or could not be. Then serves
+    /// the clients whose slots were not held.
+    #[inline]
+    pub fn finish(self, node: &Node, committed: &Result<Lsn, AppendError>) {
+        if let Some(served) = self.0 {
+            served.finish(node, committed);
+        }
+    }
+}
+
+impl ServedClients {
+    #[cold]
+    fn finish(self, node: &Node, committed: &Result<Lsn, AppendError>) {
+        let now_ms = self.now_ms;
+        let mut left = self.send_answers(committed);
+        while let Some(changed) = left.pop() {
+            let mut scratch = Scratch::default();
+            let Some(slots) = slots_of_first(node, &changed, now_ms, &mut scratch) else { continue };
+            let events = Recorder::new(&node.config.snapshot());
+            let mut data = node.store.lock(&slots, now_ms, &mut scratch);
+            if !data.may_change() {
+                return;
+            }
+            if let Some(events) = &events {
+                data.set_listener(events);
+            }
+            let served = serve_all(&mut data, changed);
+            left.extend(served.send_answers(&commit(node, data, events.as_ref())));
+        }
+    }
+
+    fn send_answers(self, committed: &Result<Lsn, AppendError>) -> Vec<DatabaseKey> {
+        self.clients.iter().for_each(|client| client.finish(committed, self.era));
+        self.left
+    }
+}
+
+/// The slots that must be locked for the first client in the queue that can take something from the key;
+/// `None`: there is no such client.
+fn slots_of_first(
+    node: &Node,
+    changed: &DatabaseKey,
+    now_ms: u64,
+    scratch: &mut Scratch,
+) -> Option<SmallVec<[SlotId; 2]>> {
+    let (key, own) = (&*changed.key, SlotId::of_key(&changed.key));
+    let mut data = node.store.lock(&[own], now_ms, scratch);
+    data.select(changed.database);
+    let value = Some(data.keyspace(key).peek(key, now_ms)?);
+    let mut in_line = (0..).map_while(|place| data.queued_client(key, place));
+    let (_, first) = in_line.find(|(_, client)| client.can_take(value))?;
+    let mut slots: SmallVec<[SlotId; 2]> = [own].into_iter().chain(first.destination()).collect();
+    slots.sort_unstable();
+    slots.dedup();
+    Some(slots)
+}

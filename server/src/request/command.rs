@@ -1,0 +1,93 @@
+//! One command: alone, or as a part of a transaction.
+
+use std::sync::Arc;
+
+use super::needs::Needs;
+use super::outcome::{Outcome, Stop};
+use super::scratch::{RunScratch, Turn};
+use super::under_locks::{Request, run_under_locks};
+use crate::call::{Call, Within};
+use crate::command_table::Flag;
+use crate::command_table::errors::{CommandError, CommandResult};
+use crate::commands::context::{DataContext, Next};
+use crate::dispatch::Handler;
+use crate::node::Node;
+use crate::reply_gate::Output;
+use crate::session::Session;
+use crate::{migrate, scripting};
+
+/// Runs a command that is not part of a transaction.
+pub(super) fn run_alone(
+    node: &Arc<Node>,
+    session: &mut Session,
+    call: Call<'_>,
+    output: &mut Output,
+    scratch: &mut RunScratch,
+) -> Result<Outcome, Stop> {
+    let request = Request { call, queued: &[], needs: Needs::of_one(node, session, &call, scratch)? };
+    run_under_locks(
+        node,
+        session,
+        request,
+        output,
+        scratch,
+        |session, Request { call, .. }, context, turn| {
+            let next = run_call(node, session, call, context, Within::Request, turn);
+            if call.spec.has(Flag::Readonly) {
+                turn.tally.lookups += context.data.lookups();
+            }
+            next
+        },
+    )
+}
+
+/// As [`run_alone`], for a command that blocks its client when there is nothing to take.
+#[inline(never)]
+pub(super) fn run_blocking(
+    node: &Arc<Node>,
+    session: &mut Session,
+    call: Call<'_>,
+    output: &mut Output,
+    scratch: &mut RunScratch,
+) -> Result<Outcome, Stop> {
+    // A blocked client whose request is run again goes on with the arguments that were settled at first
+    // (XREAD … $).
+    let settled = session.queue_position.as_ref().and_then(|position| position.arguments.clone());
+    let settled: Option<Vec<&[u8]>> =
+        settled.as_ref().map(|words| words.iter().map(|word| &**word).collect());
+    let call = Call { words: settled.as_deref().unwrap_or(call.words), ..call };
+    // Created before the route is checked, so that a blocked client is notified of every change of roles
+    // after that check.
+    scratch.turn.roles = node.peers().map(holdfast_replication::Handle::role_changes);
+    let outcome = run_alone(node, session, call, output, scratch);
+    scratch.turn.roles = None;
+    outcome
+}
+
+/// Runs a command while its slots are locked. It is [`Call::run`], which scripts use too, and the commands
+/// that a script cannot call.
+#[inline(always)]
+pub(super) fn run_call<'c>(
+    node: &Arc<Node>,
+    session: &mut Session,
+    call: &Call<'c>,
+    context: &mut DataContext<'c, '_>,
+    within: Within,
+    turn: &Turn,
+) -> CommandResult<Next> {
+    call.run(node, session, context, within, |session, context| {
+        match (call.handler, within, &turn.partitioned) {
+            (Handler::Script(command), ..) => {
+                if within == Within::Request && command.may_write() {
+                    // MONITOR shows the script before the commands that it calls.
+                    node.show_to_monitors(call.words, session, false);
+                }
+                scripting::command(node, session, context, *command).map(|()| Next::Reply)
+            }
+            (Handler::Migrate, Within::Request, _) => migrate::command(node, session, context),
+            (Handler::Migrate, ..) => Err(CommandError::NotInTransaction),
+            (_, Within::Request, Some(sets)) => sets.run(node, session, call.id, context),
+            _ => Err(CommandError::Partitioned),
+        }
+    })
+}

@@ -1,0 +1,40 @@
+//! All that requests and workers know of partitioned sorted sets. `worker_loop.rs` has the one line that
+//! connects the folder `partitioned`. Without it, commands refuse such sets.
+
+use std::sync::Arc;
+
+use holdfast_replication::links::connect::BusConnection;
+use holdfast_storage::slots::LockedSlots;
+
+use crate::call::Call;
+use crate::command_table::CommandId;
+use crate::commands::context::{CommandResult, DataContext, Next};
+use crate::node::Node;
+use crate::session::Session;
+
+/// The partitioned sorted sets, as one worker has them.
+pub trait PartitionedSets {
+    /// Runs a command whose own handler has returned [`Partitioned`], outside of a transaction. Its slots are
+    /// still locked.
+    ///
+    /// # Errors
+    /// [`Partitioned`] when the command does not know such sets.
+    ///
+    /// [`Partitioned`]: crate::command_table::CommandError::Partitioned
+    fn run(
+        &self,
+        node: &Arc<Node>,
+        session: &Session,
+        id: CommandId,
+        context: &mut DataContext<'_, '_>,
+    ) -> CommandResult<Next>;
+
+    /// Checks a request of another node for the database of the parts. Returns the most bytes of its reply.
+    ///
+    /// # Errors
+    /// When a part is not open, or not here yet.
+    fn check_parts(&self, data: &LockedSlots<'_>, call: &Call<'_>) -> CommandResult<usize>;
+
+    /// Begins to serve another node, which asks for parts.
+    fn serve_node(&self, connection: BusConnection);
+}

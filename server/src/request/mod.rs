@@ -1,0 +1,231 @@
+//! The one path of a request: of a single command, of EXEC, and of a script, which is the work of EVAL.
+//!
+//! | step | where |
+//! |---|---|
+//! | admitted: password, subscriptions, MULTI, pauses | `admission.rs` |
+//! | may run: route, memory, disk, whether this node may write | `needs.rs` |
+//! | slots locked, still valid, called, blocked clients served, committed, told to others, gated | `under_locks.rs`, top to bottom |
+//! | counted, or refused, or taken back to be tried again | [`run_request`] |
+//!
+//! "Called" is [`Call::run`]: once (`command.rs`), for each queued command (`transaction.rs`), or for each
+//! `redis.call` (`scripting/redis_call.rs`). The modules are in layer order, lowest first.
+//!
+//! This code runs for every request. So what only few requests need is behind one cheap question, in a
+//! function of its own that is marked `cold` or `inline(never)`. Then it costs the others hardly anything.
+
+/// What the connection's task does after a request, and why one stops early.
+mod outcome;
+/// All that requests know of partitioned sorted sets.
+mod hook;
+/// Counts calls.
+mod tally;
+/// The slots of a request's keys, and whether this node may serve them.
+mod routed;
+/// What a worker lends to one request after the other.
+mod scratch;
+/// Whether a request may run, and what it needs.
+mod needs;
+/// The first checks.
+mod admission;
+/// From the locks to the gated reply.
+mod under_locks;
+/// One command.
+mod command;
+/// MULTI, EXEC, WATCH.
+mod transaction;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use holdfast_ids::Lsn;
+
+use self::admission::{Admitted, admit};
+pub use self::hook::PartitionedSets;
+use self::outcome::Stop;
+pub use self::outcome::{Delay, LaterReply, Outcome};
+pub use self::scratch::RunScratch;
+use self::scratch::Turn;
+use crate::call::Call;
+use crate::command_table::errors::CommandError;
+use crate::command_table::{CommandId, CommandSpec, Flag, RowNumber};
+use crate::dispatch::Handler;
+use crate::node::Node;
+use crate::platform;
+use crate::reply_gate::Output;
+use crate::resp::{Arguments, Protocol, ReplyWriter};
+use crate::session::{MonitorLines, ReplyMode, Session};
+use crate::tracking::Caching;
+
+/// A request that is tried again waits for this time.
+const TRY_AGAIN_MS: u64 = 2;
+
+/// Runs one request and appends its reply to `output`.
+pub fn run_request(
+    node: &Arc<Node>,
+    session: &mut Session,
+    words: Arguments<'_>,
+    output: &mut Output,
+    scratch: &mut RunScratch,
+) -> Outcome {
+    let (start, started_ns, selected) = (output.bytes.len(), scratch.turn.clock.now_ns, session.database());
+    if session.reply_mode == ReplyMode::SkipNext {
+        session.reply_mode = ReplyMode::Skip;
+    }
+    (scratch.turn.is_called, scratch.turn.shown_lsn) = (false, Lsn::ZERO);
+    let mut found = None;
+    let result =
+        scratch.last_name.resolve(words).map_err(Stop::from).and_then(|(id, spec)| {
+            run(node, session, found.insert(Call::new(id, spec, words)), output, scratch)
+        });
+    let is_refused = result.is_err();
+    let mut outcome = match result {
+        Ok(outcome) => outcome,
+        Err(Stop::Refused(error)) => {
+            output.truncate(start);
+            refuse(node, session, words, &error, output, &scratch.turn)
+        }
+        // It leaves no trace.
+        Err(stop) => {
+            output.truncate(start);
+            session.select(selected);
+            session.published.clear();
+            session.monitor_lines.begin_again();
+            return Outcome::RetryAfter(match stop {
+                Stop::Wait(released) => released,
+                _ => Box::pin(platform::sleep_ms(TRY_AGAIN_MS)),
+            });
+        }
+    };
+    // It was the position of this request.
+    session.queue_position = None;
+    if let (Some(call), true) = (&found, scratch.turn.is_called) {
+        count_call(node, session, call, &outcome, &mut scratch.turn, started_ns);
+    }
+    session.monitor_lines = MonitorLines::default();
+    if session.reply_mode != ReplyMode::On {
+        match &mut outcome {
+            Outcome::Later(later) => later.is_wanted = false,
+            Outcome::Blocked(waiting) => waiting.is_wanted = false,
+            // SUBSCRIBE and its relatives are confirmed even to a client that wants no replies, because it
+            // gets the messages, too.
+            _ if !is_refused && found.is_some_and(|call| changes_subscriptions(call.id.spec())) => {}
+            _ => output.truncate(start),
+        }
+        if session.reply_mode == ReplyMode::Skip {
+            session.reply_mode = ReplyMode::On;
+        }
+    }
+    outcome
+}
+
+#[inline(always)]
+fn run(
+    node: &Arc<Node>,
+    session: &mut Session,
+    call: &Call<'_>,
+    output: &mut Output,
+    scratch: &mut RunScratch,
+) -> Result<Outcome, Stop> {
+    let now_ms = scratch.turn.clock.wall_ms();
+    scratch.turn.tally.switch_to(call, node, session, now_ms);
+    if let Admitted::Queue = admit(node, session, call, scratch)? {
+        session.info.last_command_at_ms.store(now_ms, Ordering::Relaxed);
+        transaction::queue(session, call.id, call.words, scratch.config.load())?;
+        ReplyWriter::new(&mut output.bytes, session.protocol).simple("QUEUED");
+        output.gate_in_order();
+        return Ok(Outcome::Done);
+    }
+    match call.handler {
+        Handler::Transaction => transaction::run(node, session, *call, output, scratch),
+        Handler::Blocking(_) => command::run_blocking(node, session, *call, output, scratch),
+        _ if call.id == CommandId::Ping
+            && session.protocol == Protocol::Resp2
+            && session.subscriptions.count() > 0 =>
+        {
+            let mut reply = ReplyWriter::new(&mut output.bytes, session.protocol);
+            reply.array(2);
+            reply.bulk(b"pong");
+            reply.bulk(call.words.get(1).copied().unwrap_or_default());
+            output.gate_in_order();
+            Ok(Outcome::Done)
+        }
+        _ => command::run_alone(node, session, *call, output, scratch),
+    }
+}
+
+fn changes_subscriptions(spec: &CommandSpec) -> bool {
+    spec.has(Flag::Pubsub) && spec.has(Flag::AllowSubscribed)
+}
+
+/// Counts a command that has run, and shows it in SLOWLOG, LATENCY and MONITOR. SLOWLOG shows a client that
+/// is blocked now when it is served.
+fn count_call(
+    node: &Node,
+    session: &mut Session,
+    call: &Call<'_>,
+    outcome: &Outcome,
+    turn: &mut Turn,
+    started_ns: u64,
+) {
+    let Turn { clock, tally, .. } = turn;
+    if clock.now_ns == started_ns {
+        clock.read();
+    }
+    let nanoseconds = clock.now_ns - started_ns;
+    tally.switch_to(call, node, session, clock.wall_ms());
+    tally.count(nanoseconds, node);
+    if !matches!(outcome, Outcome::Blocked(_)) {
+        tally::note_if_slow(node, session, call, nanoseconds);
+    }
+    tally::show_to_monitors(node, session, call);
+    if session.caching != Caching::Unset && session.transaction.is_none() {
+        session.end_caching();
+    }
+}
+
+/// Answers with an error. An error tells something about the slots, too, so it waits for the log like any
+/// other reply.
+#[inline(never)]
+fn refuse(
+    node: &Arc<Node>,
+    session: &mut Session,
+    words: Arguments<'_>,
+    error: &CommandError,
+    output: &mut Output,
+    turn: &Turn,
+) -> Outcome {
+    // A command with wrong arguments is counted under its name.
+    let row = CommandId::lookup(words[0]).map(|id| RowNumber::of(id, id.spec_for(words)));
+    let Turn { is_called: was_called, shown_lsn, .. } = *turn;
+    session.info.note_activity();
+    let mut reply = ReplyWriter::new(&mut output.bytes, session.protocol);
+    if row == Some(RowNumber::of(CommandId::Exec, CommandId::Exec.spec())) && !was_called {
+        // An EXEC that cannot run ends the transaction all the same.
+        let text = error.to_string();
+        let why = text.strip_prefix("ERR ").unwrap_or(&text);
+        let text = format!("EXECABORT Transaction discarded because of: {why}");
+        reply.error(&CommandError::Text(text.into()));
+        session.transaction = None;
+        session.unwatch_all(node.store.slots());
+    } else {
+        reply.error(error);
+    }
+    output.gate(shown_lsn);
+    session.count_error(&node.stats, error);
+    if matches!(error, CommandError::Moved { .. }) {
+        node.stats.redirections.add(1);
+    }
+    if let Some(row) = row {
+        let stats = node.stats.command(row);
+        if was_called { &stats.failed } else { &stats.rejected }.add(1);
+    }
+    if let Some(transaction) = &mut session.transaction
+        && error.fails_transaction()
+    {
+        transaction.failed = true;
+    }
+    if error.closes_connection() { Outcome::Close } else { Outcome::Done }
+}
+
+#[cfg(test)]
+mod tests;

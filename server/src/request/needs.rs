@@ -1,0 +1,234 @@
+//! Whether a request may run, and what it needs for that: which slots, and what of this node's role. All of
+//! it is asked before any slot is locked, because eviction may have to lock any slot.
+
+use holdfast_ids::SlotId;
+use holdfast_storage::log::LogHealth;
+use smallvec::SmallVec;
+
+use super::outcome::Stop;
+use super::routed::{Routed, check_route};
+use super::scratch::RunScratch;
+use crate::call::{Call, check_writable};
+use crate::command_table::errors::{CommandError, CommandResult};
+use crate::command_table::{CommandId, Flag};
+use crate::config::Config;
+use crate::dispatch::Handler;
+use crate::node::Node;
+use crate::platform::sabotage::{self, Switch};
+use crate::scripts::ScriptCommand;
+use crate::session::Session;
+use crate::{eviction, route, scripting};
+
+/// Which data a request shows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reads {
+    /// None, although it locks slots: WATCH. So it needs no lease; EXEC does.
+    OnlyWatches,
+    /// None that it declares. A script may come to keys all the same.
+    Nothing,
+    /// Any slot: which keys exist (KEYS, SCAN), or whether a watched key has changed.
+    AnySlot,
+    /// The keys that it declares.
+    Keys,
+}
+
+/// What a request needs. The slots to lock are in [`RunScratch::ids`], in ascending order.
+#[derive(Clone, Copy)]
+pub(super) struct Needs {
+    /// The routes by which it was admitted.
+    pub routed: Routed,
+    pub reads: Reads,
+    pub writes: bool,
+    /// It may lock more slots than those of its keys, and in any order.
+    pub locks_more: bool,
+    /// It visits slots that are not locked for it.
+    pub visits_slots: bool,
+}
+
+impl Needs {
+    /// Checks one command.
+    ///
+    /// # Errors
+    /// MOVED, CLUSTERDOWN, READONLY, NOREPLICAS, OOM, MISCONF
+    #[inline(always)]
+    pub fn of_one(
+        node: &Node,
+        session: &Session,
+        call: &Call<'_>,
+        scratch: &mut RunScratch,
+    ) -> Result<Self, Stop> {
+        let RunScratch { slots, rng, ids, config, routes, .. } = scratch;
+        let (handler, config) = (call.handler, config.load());
+        let routed = check_route(node, session, call, ids, routes.as_ref())?;
+        if config.maxmemory > 0 {
+            make_room(node, std::slice::from_ref(call), config, slots, rng)?;
+        }
+        routed.confirm(check_writable(node, call.spec, config))?;
+        if call.may_write() {
+            check_disk_space(node, call.bytes())?;
+        }
+        let reads = if ids.is_empty() { Reads::Nothing } else { Reads::Keys };
+        let writes = call.spec.has(Flag::Write);
+        let mut needs = Self { routed, reads, writes, locks_more: false, visits_slots: false };
+        if !matches!(handler, Handler::Data(_)) {
+            needs.add_what_few_need(node, call, ids)?;
+        }
+        Ok(needs)
+    }
+
+    #[inline(never)]
+    fn add_what_few_need(&mut self, node: &Node, call: &Call<'_>, ids: &mut Vec<SlotId>) -> CommandResult {
+        self.add(node, call);
+        match call.handler {
+            Handler::Script(ScriptCommand::Functions) => scripting::functions::refresh(node),
+            Handler::AllSlots(_) => {
+                ids.clear();
+                ids.extend(SlotId::all());
+            }
+            _ => {}
+        }
+        self.reads = match call.handler {
+            handler if handler.uses_declared_keys() => self.reads,
+            Handler::Script(command) if command.runs() => self.reads,
+            Handler::SlotBySlot(_) => Reads::AnySlot,
+            _ => Reads::Nothing,
+        };
+        self.check_may_list_keys(node)
+    }
+
+    /// For WATCH of keys that were routed here.
+    pub fn of_watch(routed: Routed) -> Self {
+        Self { routed, reads: Reads::OnlyWatches, writes: false, locks_more: false, visits_slots: false }
+    }
+
+    /// Checks the commands of a transaction, each as if it ran alone, and makes room for all of them.
+    ///
+    /// # Errors
+    /// As [`Self::of_one`], and CROSSSLOT.
+    pub fn of_all(
+        node: &Node,
+        session: &Session,
+        calls: &[Call<'_>],
+        scratch: &mut RunScratch,
+    ) -> Result<Self, Stop> {
+        let RunScratch { slots, rng, ids, config, routes, .. } = scratch;
+        let (config, mut all) = (config.load(), SmallVec::<[SlotId; 4]>::new());
+        let mut needs = Self::of_watch(Routed::ANYWHERE);
+        for call in calls {
+            needs.routed.check_unmoved(routes)?;
+            let routed = check_queued(node, session, call, ids, routes.as_ref(), config)?;
+            if routed != Routed::ANYWHERE {
+                needs.routed = routed;
+            }
+            needs.add(node, call);
+            all.extend(ids.iter().copied());
+        }
+        check_disk_space(node, written_bytes(calls))?;
+        if node.cluster.is_some() {
+            route::single_slot(all.iter().copied())?;
+        }
+        make_room(node, calls, config, slots, rng)?;
+        needs.reads = match () {
+            () if !all.is_empty() => Reads::Keys,
+            () if needs.visits_slots || !session.watching.keys.is_empty() => Reads::AnySlot,
+            () => Reads::Nothing,
+        };
+        needs.check_may_list_keys(node)?;
+        ids.clear();
+        if calls.iter().any(|call| call.handler.locks_all_in_transaction()) {
+            ids.extend(SlotId::all());
+        } else {
+            ids.extend(
+                all.into_iter().chain(session.watching.keys.iter().map(|(_, key)| SlotId::of_key(key))),
+            );
+            ids.sort_unstable();
+            ids.dedup();
+        }
+        Ok(needs)
+    }
+
+    /// Adds what a command needs besides its slots. A function is compiled now, while no slot is held.
+    fn add(&mut self, node: &Node, call: &Call<'_>) {
+        let Call { spec, handler, words, .. } = *call;
+        if let Handler::Script(ScriptCommand::Call { .. }) = handler {
+            scripting::functions::prepare(node, words);
+        }
+        self.writes |= spec.has(Flag::Write) || handler.runs_writing_script() && !node.is_replica();
+        self.visits_slots |= matches!(handler, Handler::SlotBySlot(_));
+        self.locks_more |= handler.may_lock_more_slots(words)
+            && (node.cluster.is_none()
+                || matches!(handler, Handler::Script(_)) && node.scripts.may_use_several_slots(words));
+    }
+
+    /// Refuses KEYS and SCAN on a master while the cluster is down, because another node may have replaced
+    /// it. A request with declared keys was checked by its route.
+    fn check_may_list_keys(self, node: &Node) -> CommandResult {
+        let is_down = || {
+            let down = node.cluster.as_ref().and_then(|cluster| cluster.view().routes.down);
+            down.is_some_and(|down| !route::reads_go_on(down, &node.config.snapshot()))
+        };
+        if self.reads == Reads::AnySlot
+            && !node.is_replica()
+            && is_down()
+            && !sabotage::is_on(Switch::LeaseIgnored)
+        {
+            return Err(CommandError::ClusterDown);
+        }
+        Ok(())
+    }
+}
+
+/// Checks whether a transaction may have this command now, and finds its slots. Like a command that writes, a
+/// script that says that it writes is refused on a replica.
+pub(super) fn check_queued(
+    node: &Node,
+    session: &Session,
+    call: &Call<'_>,
+    ids: &mut Vec<SlotId>,
+    routes: Option<&super::routed::KnownRoutes>,
+    config: &Config,
+) -> Result<Routed, Stop> {
+    let routed = check_route(node, session, call, ids, routes)?;
+    if scripting::says_that_it_writes(node, call) {
+        routed.confirm(node.may_write(config))?;
+    }
+    routed.confirm(check_writable(node, call.spec, config))?;
+    Ok(routed)
+}
+
+/// Bytes of the arguments of those commands that may write.
+pub(super) fn written_bytes(calls: &[Call<'_>]) -> usize {
+    calls.iter().filter(|call| call.may_write()).map(Call::bytes).sum()
+}
+
+/// Checks whether the log's disk has space for a request with this many bytes. Without it a large request
+/// would be executed, but its record could not be written, and everyone who reads what it changed would wait.
+#[inline]
+fn check_disk_space(node: &Node, bytes: usize) -> CommandResult {
+    match node.store.log().has_space_for(bytes as u64) {
+        true => Ok(()),
+        false => Err(CommandError::misconf(&LogHealth::NoSpace)),
+    }
+}
+
+/// Evicts keys to make room for what the commands bring, if the data exceed `maxmemory`.
+#[inline(never)]
+fn make_room(
+    node: &Node,
+    calls: &[Call<'_>],
+    config: &Config,
+    slots: &mut holdfast_storage::slots::Scratch,
+    rng: &mut fastrand::Rng,
+) -> CommandResult {
+    if !node.is_over_memory(config) {
+        return Ok(());
+    }
+    let needs_memory = |call: &&Call<'_>| call.spec.has(Flag::DenyOom);
+    // The commands that these call check the memory themselves.
+    let calls_others =
+        |call: &&Call<'_>| call.handler.runs_writing_script() || call.id == CommandId::HfFenced;
+    let adding = calls.iter().filter(|call| needs_memory(call) || calls_others(call));
+    let Some(bytes) = adding.map(Call::bytes).reduce(|sum, bytes| sum + bytes) else { return Ok(()) };
+    let has_room = eviction::make_room(node, config, bytes, slots, rng);
+    if !has_room && calls.iter().any(|call| needs_memory(&call)) { Err(CommandError::Oom) } else { Ok(()) }
+}

@@ -1,0 +1,281 @@
+//! MULTI, EXEC, DISCARD, WATCH, UNWATCH. EXEC runs the queued commands under the locks of all their slots,
+//! and appends their records as one group.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use holdfast_ids::Lsn;
+use holdfast_storage::log::ReplyPoint;
+use holdfast_storage::slots::LockedSlots;
+use smallvec::SmallVec;
+
+use super::command::run_call;
+use super::needs::{Needs, written_bytes};
+use super::outcome::{Outcome, Stop};
+use super::routed::check_route;
+use super::scratch::{RunScratch, Turn};
+use super::tally::{note_if_slow, show_to_monitors};
+use super::under_locks::{Request, run_under_locks};
+use crate::call::{Call, Within};
+use crate::command_table::errors::{CommandError, CommandResult};
+use crate::command_table::{CommandId, Flag};
+use crate::commands::cluster;
+use crate::commands::context::{DataContext, Next, whole};
+use crate::commands::hashes::{delete_some_expired_fields, has_expired_fields};
+use crate::config::Config;
+use crate::group_limit::GroupLimit;
+use crate::node::Node;
+use crate::reply_gate::Output;
+use crate::resp::{Arguments, ReplyWriter};
+use crate::session::{QueuedCommand, Session, Transaction, Watching};
+use crate::tracking::Caching;
+
+/// Runs MULTI, EXEC, DISCARD, WATCH or UNWATCH.
+#[inline(never)]
+pub(super) fn run(
+    node: &Arc<Node>,
+    session: &mut Session,
+    call: Call<'_>,
+    output: &mut Output,
+    scratch: &mut RunScratch,
+) -> Result<Outcome, Stop> {
+    scratch.turn.is_called = true;
+    match call.id {
+        CommandId::Exec => return exec(node, session, call, output, scratch),
+        CommandId::Watch => return watch(node, session, call, output, scratch),
+        CommandId::Multi => multi(session, output)?,
+        CommandId::Discard => discard(node, session, output)?,
+        CommandId::Unwatch => unwatch(node, session, output),
+        id => unreachable!("{id:?} is no command of transactions"),
+    }
+    Ok(Outcome::Done)
+}
+
+/// MULTI
+fn multi(session: &mut Session, output: &mut Output) -> CommandResult {
+    if session.transaction.is_some() {
+        return Err(CommandError::NestedMulti);
+    }
+    session.transaction = Some(Transaction::default());
+    session.share_transaction_size();
+    ok(session, output);
+    Ok(())
+}
+
+/// Queues a command for EXEC. The size of the queue is limited like that of unread input, because its
+/// commands have not run yet either.
+#[inline(never)]
+pub(super) fn queue(
+    session: &mut Session,
+    id: CommandId,
+    arguments: Arguments<'_>,
+    config: &Config,
+) -> CommandResult {
+    let transaction = session.transaction.get_or_insert_default();
+    if transaction.failed {
+        return Ok(());
+    }
+    let bytes = transaction.queued_bytes + QueuedCommand::memory_bytes(arguments);
+    if bytes > config.client_query_buffer_limit {
+        *transaction = Transaction { failed: true, ..Transaction::default() };
+        session.share_transaction_size();
+        return Err(CommandError::TransactionTooLarge { limit: config.client_query_buffer_limit });
+    }
+    transaction.queued_bytes = bytes;
+    transaction
+        .queue
+        .push(QueuedCommand { id, arguments: arguments.iter().map(|&word| word.into()).collect() });
+    session.share_transaction_size();
+    Ok(())
+}
+
+/// DISCARD
+fn discard(node: &Node, session: &mut Session, output: &mut Output) -> CommandResult {
+    if session.transaction.take().is_none() {
+        return Err(CommandError::DiscardWithoutMulti);
+    }
+    session.unwatch_all(node.store.slots());
+    ok(session, output);
+    Ok(())
+}
+
+/// UNWATCH
+fn unwatch(node: &Node, session: &mut Session, output: &mut Output) {
+    session.unwatch_all(node.store.slots());
+    ok(session, output);
+}
+
+fn ok(session: &Session, output: &mut Output) {
+    ReplyWriter::new(&mut output.bytes, session.protocol).simple("OK");
+    output.gate_in_order();
+}
+
+/// WATCH key [key …]
+fn watch(
+    node: &Arc<Node>,
+    session: &mut Session,
+    call: Call<'_>,
+    output: &mut Output,
+    scratch: &mut RunScratch,
+) -> Result<Outcome, Stop> {
+    if session.transaction.is_some() {
+        return Err(CommandError::WatchInsideMulti.into());
+    }
+    let limit = scratch.config.load().client_query_buffer_limit;
+    if session.watching.bytes + call.keys().map(Watching::memory_bytes).sum::<usize>() > limit {
+        let text = format!("ERR the watched keys take more than client-query-buffer-limit ({limit} bytes)");
+        return Err(CommandError::Text(text.into()).into());
+    }
+    let routed = check_route(node, session, &call, &mut scratch.ids, scratch.routes.as_ref())?;
+    let request = Request { call, queued: &[], needs: Needs::of_watch(routed) };
+    run_under_locks(node, session, request, output, scratch, |session, Request { call, .. }, context, _| {
+        let (data, watching) = (&mut *context.data, &mut session.watching);
+        call.expire_keys(node, data);
+        for key in call.keys() {
+            if data.may_change() && node.may_expire() {
+                delete_some_expired_fields(data, key);
+            }
+            if watching.keys.insert((data.database(), key.into())) {
+                watching.bytes += Watching::memory_bytes(key);
+                data.watch(key, &watching.flag);
+            }
+        }
+        session.share_transaction_size();
+        // The members of a partitioned sorted set change without its key.
+        call.keys().try_for_each(|key| whole(data.peek(key)).map(drop))?;
+        context.reply.ok();
+        Ok(Next::Reply)
+    })
+}
+
+/// EXEC
+fn exec(
+    node: &Arc<Node>,
+    session: &mut Session,
+    call: Call<'_>,
+    output: &mut Output,
+    scratch: &mut RunScratch,
+) -> Result<Outcome, Stop> {
+    let Some(transaction) = session.transaction.take() else {
+        return Err(CommandError::ExecWithoutMulti.into());
+    };
+    session.share_transaction_size();
+    let result = match transaction.failed {
+        true => Err(CommandError::ExecAbort.into()),
+        false => exec_queue(node, session, call, &transaction.queue, output, scratch),
+    };
+    if matches!(result, Err(Stop::TryAgain | Stop::Wait(_))) {
+        // Nothing has changed. The whole transaction is tried again.
+        session.transaction = Some(transaction);
+        session.share_transaction_size();
+        return result;
+    }
+    session.unwatch_all(node.store.slots());
+    use CommandError::{MasterDown, Misconf, NoReplicas, Oom, ReadOnly};
+    result.map_err(|stop| match stop {
+        Stop::Refused(error @ (Oom | Misconf(_) | ReadOnly | NoReplicas | MasterDown)) => {
+            CommandError::Text(format!("EXECABORT Transaction discarded because of: {error}").into()).into()
+        }
+        stop => stop,
+    })
+}
+
+fn exec_queue(
+    node: &Arc<Node>,
+    session: &mut Session,
+    call: Call<'_>,
+    queue: &[QueuedCommand],
+    output: &mut Output,
+    scratch: &mut RunScratch,
+) -> Result<Outcome, Stop> {
+    if cluster::exec::is_cluster_only(node, queue) && session.watching.keys.is_empty() {
+        let reply = cluster::exec::run(node, session, queue, &scratch.rng);
+        let point = ReplyPoint { lsn: Lsn::ZERO, era: node.store.log().positions().era() };
+        return Ok(Outcome::later(reply, call.row(), point, false));
+    }
+    let words: Vec<SmallVec<[&[u8]; 8]>> =
+        queue.iter().map(|command| command.arguments.iter().map(|word| &**word).collect()).collect();
+    let to_call =
+        |(command, words): (&QueuedCommand, _)| Call::new(command.id, command.id.spec_for(words), words);
+    let queued: SmallVec<[Call<'_>; 8]> =
+        queue.iter().zip(words.iter().map(|words| &words[..])).map(to_call).collect();
+    let request = Request { call, queued: &queued, needs: Needs::of_all(node, session, &queued, scratch)? };
+    run_under_locks(node, session, request, output, scratch, |session, request, context, turn| {
+        // Checked while the slots are locked, so that no watched key can change between this check and the
+        // commands.
+        if has_watched_key_changed(session, context.data) {
+            context.reply.null_array();
+            return Ok(Next::Reply);
+        }
+        context.data.select(session.database());
+        run_each(node, session, request.queued, context, turn)
+    })
+}
+
+/// Whether a watched key was changed, or has expired. Its slot is locked.
+fn has_watched_key_changed(session: &Session, data: &mut LockedSlots<'_>) -> bool {
+    let mut has_changed = session.watching.flag.load(Ordering::Acquire);
+    let now_ms = data.now_ms();
+    for (database, key) in &session.watching.keys {
+        data.select(*database);
+        has_changed |= data.keyspace(key).is_expired(key, now_ms) || has_expired_fields(data, key);
+    }
+    has_changed
+}
+
+/// Runs the queued commands, and writes their replies. The error of one is its reply, and the others go on. A
+/// blocking command does not wait ([`Call::reply_at_once`]).
+///
+/// # Errors
+/// [`CommandError::SlotClosed`]: nothing was changed, and the transaction has to be run again.
+fn run_each<'c>(
+    node: &Arc<Node>,
+    session: &mut Session,
+    calls: &[Call<'c>],
+    context: &mut DataContext<'c, '_>,
+    turn: &mut Turn,
+) -> CommandResult<Next> {
+    let config = node.config.snapshot();
+    let limit = GroupLimit { request_bytes: written_bytes(calls) };
+    // A replica cannot apply its master's newer changes while the transaction holds the slots, nor become
+    // master.
+    let patience_ns = if node.is_replica() { config.replica_lag_max * 1_000_000 / 4 } else { u64::MAX };
+    let (began_ns, mut after_all) = (turn.clock.now_ns, Next::Reply);
+    context.reply.array(calls.len());
+    for call in calls {
+        let (started_ns, start, looked_up) =
+            (turn.clock.now_ns, context.reply.position(), context.data.lookups());
+        turn.tally.switch_to(call, node, session, context.data.now_ms());
+        let may_run = match started_ns.saturating_sub(began_ns) > patience_ns {
+            true => Err(CommandError::Text(
+                "ERR the transaction ran for longer than a replica may hold back its master's changes, a quarter of replica-lag-max".into(),
+            )),
+            false => limit.check(node, context.data, call.spec, &config),
+        };
+        let next = may_run.and_then(|()| run_call(node, session, call, context, Within::Group, turn));
+        limit.count(context.data, call, &config);
+        match next.and_then(|next| call.reply_at_once(&next, &mut context.reply).map(|()| next)) {
+            Ok(Next::Close) => after_all = Next::Close,
+            Ok(_) => {}
+            Err(CommandError::SlotClosed) => return Err(CommandError::SlotClosed),
+            Err(error) => {
+                context.reply.truncate_to(start);
+                context.reply.error(&error);
+                session.count_error(&node.stats, &error);
+                node.stats.command(call.row()).failed.add(1);
+            }
+        }
+        if call.spec.has(Flag::Readonly) {
+            turn.tally.lookups += context.data.lookups() - looked_up;
+        }
+        if session.caching == Caching::NextRequest {
+            // CLIENT CACHING applies to the rest of the transaction.
+            session.end_caching();
+        }
+        show_to_monitors(node, session, call);
+        let nanoseconds = turn.clock.read() - started_ns;
+        turn.tally.count(nanoseconds, node);
+        note_if_slow(node, session, call, nanoseconds);
+    }
+    Ok(after_all)
+}

@@ -1,0 +1,262 @@
+//! The way of every request that may run, from the locks of its slots to its gated reply. One command, EXEC
+//! and WATCH differ only in their `work`; a script is the work of EVAL.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_storage::log::ReplyPoint;
+use holdfast_storage::slots::LockedSlots;
+
+use super::needs::{Needs, Reads};
+use super::outcome::{LaterReply, Outcome, Stop};
+use super::scratch::{RunScratch, Turn};
+use crate::blocking::{self, BlockedRequest};
+use crate::call::Call;
+use crate::command_table::CommandId;
+use crate::command_table::errors::{CommandError, CommandResult};
+use crate::commands::context::{DataContext, Next};
+use crate::commands::wait;
+use crate::dispatch::Handler;
+use crate::key_events::Recorder;
+use crate::node::Node;
+use crate::platform::probe;
+use crate::platform::sabotage::{self, Switch};
+use crate::reply_gate::Output;
+use crate::resp::ReplyWriter;
+use crate::session::Session;
+
+/// A request that has passed the checks before any lock.
+#[derive(Clone, Copy)]
+pub(super) struct Request<'c> {
+    /// What the client has sent.
+    pub call: Call<'c>,
+    /// For EXEC: the queued commands.
+    pub queued: &'c [Call<'c>],
+    pub needs: Needs,
+}
+
+/// Locks the slots, does the work, commits what it has changed, and marks the reply with the LSN that it
+/// waits for.
+///
+/// # Errors
+/// [`Stop::TryAgain`] only while nothing is changed. The error of `work` comes last, because it shows data,
+/// too.
+#[inline(always)]
+pub(super) fn run_under_locks(
+    node: &Arc<Node>,
+    session: &mut Session,
+    request: Request<'_>,
+    output: &mut Output,
+    scratch: &mut RunScratch,
+    work: impl for<'c> FnOnce(
+        &mut Session,
+        &Request<'c>,
+        &mut DataContext<'c, '_>,
+        &mut Turn,
+    ) -> CommandResult<Next>,
+) -> Result<Outcome, Stop> {
+    let RunScratch { slots, rng, ids, config, routes, events, turn, .. } = scratch;
+    let (Request { call, needs, .. }, config) = (&request, config.load());
+
+    // Slots locked. Waiting for a long script would hold up the worker's other clients.
+    if node.scripts.has_long_running() && !are_unlocked(node, ids, *needs) {
+        return Err(Stop::TryAgain);
+    }
+    let events = events.for_next_request(config);
+    let mut data = match needs.locks_more {
+        true => node.store.lock_for_script(ids, turn.clock.wall_ms(), slots),
+        false => node.store.lock(ids, turn.clock.wall_ms(), slots),
+    };
+
+    // Still valid: the slots are this node's, and its role is settled.
+    needs.routed.check_unmoved(routes)?;
+    check_role(node, session, &data, *needs)?;
+
+    // Called.
+    let start = output.bytes.len();
+    data.select(session.database());
+    let bytes_max = match &turn.partitioned {
+        Some(sets) if session.database() == DatabaseId::PARTS => start + sets.check_parts(&data, call)?,
+        _ => {
+            if let Some(events) = events {
+                data.set_listener(events);
+            }
+            output.bytes_max(config.client_output_buffer_limit.normal.hard_bytes)
+        }
+    };
+    node.tracking.begin_request(session.info.id);
+    let reply = ReplyWriter::new(&mut output.bytes, session.protocol).with_output_limit(bytes_max);
+    let mut context =
+        DataContext { arguments: call.words, data: &mut data, reply, rng, databases: node.databases };
+    turn.is_called = true;
+    let next = work(session, &request, &mut context, turn);
+    let bytes_max = context.reply.bytes_max();
+    if matches!(next, Err(CommandError::SlotClosed)) {
+        // A script that names no keys has come to its slot only now.
+        return Err(Stop::TryAgain);
+    }
+
+    // Blocked clients served, in the same group of records.
+    let served = blocking::serve(&mut data);
+    check_lease(node, &data, needs.reads, turn)?;
+    // From here on nothing is tried again. So a client that has found nothing to take can be queued now.
+    let blocked = match (&next, call.handler) {
+        (Ok(Next::Blocked), Handler::Blocking(command)) => {
+            let (keys, roles) = (call.key_indexes(), turn.roles.take());
+            Some(BlockedRequest::begin(node, session, command, call.words, keys, &mut data, roles)?)
+        }
+        _ => None,
+    };
+
+    // Committed: the records are appended to the log, and the slots are unlocked.
+    let (era, as_master) = (data.era(), data.may_change());
+    let waits_for_disk = matches!(call.handler, Handler::Durable(_)) && data.has_changes();
+    let committed = data.commit();
+
+    // Told to others: the served clients, and subscribers.
+    served.finish(node, &committed);
+    if let Ok(lsn) = committed {
+        publish(node, session, output, events, lsn);
+    }
+    if let Some(blocked) = blocked {
+        // It stays queued even if the log has failed: another worker may be taking an element for it already.
+        blocked.raise_shown_lsn(committed.unwrap_or_default());
+        return Ok(Outcome::Blocked(blocked));
+    }
+    let lsn = committed.map_err(|error| CommandError::misconf(&error))?;
+    turn.shown_lsn = lsn;
+
+    // Gated: the reply leaves when the log is safe up to what it shows.
+    let outcome = match next? {
+        Next::Reply => Outcome::Done,
+        Next::Close => Outcome::Close,
+        next => return Ok(later(next, call, era)),
+    };
+    let is_ungated = sabotage::is_on(Switch::ReadsNotGated) && !needs.writes
+        || sabotage::is_on(Switch::TokensUnsafe) && matches!(call.handler, Handler::Durable(_));
+    let lsn = if is_ungated { Lsn::ZERO } else { lsn };
+    if needs.reads == Reads::Keys {
+        witness_execution(node, session, lsn, as_master);
+    }
+    if waits_for_disk && !is_ungated {
+        return Ok(when_durable(node, session, call, ReplyPoint { lsn, era }, output, start));
+    }
+    output.break_if_incomplete(bytes_max);
+    output.gate(lsn);
+    Ok(outcome)
+}
+
+#[cold]
+fn are_unlocked(node: &Node, ids: &[SlotId], needs: Needs) -> bool {
+    let slots = node.store.slots();
+    match needs.visits_slots {
+        true => slots.are_unlocked(&SlotId::all().collect::<Vec<_>>(), needs.locks_more),
+        false => slots.are_unlocked(ids, needs.locks_more),
+    }
+}
+
+/// Makes the request wait while this node changes its role. Until that is finished a master does not even
+/// serve reads: it may lack the end of the log, and what it lacks has no LSN here that a reply could wait
+/// for. A replica serves only reads of clients that said READONLY: any other client was routed here when this
+/// node was still the master.
+#[inline]
+fn check_role(node: &Node, session: &Session, data: &LockedSlots<'_>, needs: Needs) -> Result<(), Stop> {
+    if data.may_change() {
+        return Ok(());
+    }
+    let is_served = match needs.reads {
+        Reads::OnlyWatches | Reads::Nothing => true,
+        Reads::AnySlot => node.is_replica(),
+        Reads::Keys => node.is_replica() && session.readonly,
+    };
+    // Where the node is open to commands, only a slot that moves makes them wait.
+    let ignores_moves =
+        sabotage::is_on(Switch::ReadsDuringHandOver) && node.store.slots().are_open_to_commands();
+    let waits = needs.writes || node.cluster.is_some() && !is_served && !ignores_moves;
+    if waits { Err(Stop::TryAgain) } else { Ok(()) }
+}
+
+/// A read on a master may have returned data that are older than what another master has acknowledged, if
+/// this node's lease ended before the read did. The read is tried again then, and refused when the lease does
+/// not come back. A change needs no lease, because it is not acknowledged once its epoch is over.
+#[inline]
+fn check_lease(node: &Node, data: &LockedSlots<'_>, reads: Reads, turn: &mut Turn) -> Result<(), Stop> {
+    let Some(cluster) = &node.cluster else { return Ok(()) };
+    let has_read = match reads {
+        Reads::OnlyWatches => false,
+        Reads::Nothing => data.ids().next().is_some(),
+        Reads::AnySlot | Reads::Keys => true,
+    };
+    // Where commands may not change the slots, this node reads as a replica.
+    let reads_as_master = has_read && data.may_change() && !data.has_changes();
+    let is_stale = reads_as_master && !cluster.had_lease_at(turn.clock.read());
+    if is_stale && !sabotage::is_on(Switch::LeaseIgnored) { Err(Stop::TryAgain) } else { Ok(()) }
+}
+
+/// Hands over the messages that the request has published, and those about its keys. They are sent when
+/// everything that the client's replies have shown until now is safe.
+#[inline]
+fn publish(node: &Node, session: &mut Session, output: &mut Output, events: Option<&Recorder>, lsn: Lsn) {
+    if let Some(events) = events {
+        session.published.extend(events.take());
+    }
+    session.shown_lsn = session.shown_lsn.max(lsn);
+    if !session.published.is_empty() {
+        hand_over_messages(node, session, output, lsn);
+    }
+}
+
+#[inline(never)]
+fn hand_over_messages(node: &Node, session: &mut Session, output: &mut Output, lsn: Lsn) {
+    // After REPLICAOF this may be another log, which ends earlier.
+    session.shown_lsn = session.shown_lsn.min(node.store.log().end().lsn.max(lsn));
+    let shown_lsn = session.shown_lsn;
+    session.info.unheard_messages.fetch_add(session.published.len(), Relaxed);
+    output.published.extend(session.published.drain(..).map(|published| (shown_lsn, published)));
+}
+
+/// The outcome of a command whose reply is not written yet.
+#[inline(never)]
+fn later(next: Next, call: &Call<'_>, era: u64) -> Outcome {
+    let point = ReplyPoint { lsn: Lsn::ZERO, era };
+    match next {
+        Next::Reply | Next::Close | Next::Blocked => unreachable!("the request has dealt with these"),
+        Next::ReplyLater(reply) => Outcome::later(reply, call.row(), point, false),
+        Next::ReplyAfterWait(reply) => Outcome::later(reply, call.row(), point, true),
+        Next::AnswerLater(reply) => {
+            // A client may send all its commands, close its side, and then read the replies. But MIGRATE
+            // waits for as long as its client says, and a client that has disconnected while it waits for its
+            // turn to pop must not remove a member.
+            let ends_with_client =
+                matches!(call.id, CommandId::Migrate | CommandId::Zpopmin | CommandId::Zpopmax);
+            Outcome::Later(LaterReply { reply, row: call.row(), ends_with_client, is_wanted: true })
+        }
+    }
+}
+
+/// Holds back the reply that begins at `start` until this node's disk has the log up to `point`.
+#[inline(never)]
+fn when_durable(
+    node: &Arc<Node>,
+    session: &Session,
+    call: &Call<'_>,
+    point: ReplyPoint,
+    output: &mut Output,
+    start: usize,
+) -> Outcome {
+    let reply = output.bytes[start..].to_vec();
+    output.truncate(start);
+    Outcome::later(wait::when_durable(node.clone(), point, session.protocol, reply), call.row(), point, true)
+}
+
+/// Tells a simulation what was executed and under which epoch.
+fn witness_execution(node: &Node, session: &Session, lsn: Lsn, as_master: bool) {
+    probe::command_executed(|| probe::ExecutedCommand {
+        client: session.info.id,
+        shard: node.store.shard_id(),
+        epoch: node.store.log().epoch(),
+        lsn,
+        as_master,
+    });
+}
