@@ -62,6 +62,13 @@ fn up_starts_a_cluster_and_starts_it_again_with_its_data() {
         wait_for(&format!("the node on port {port}"), PATIENCE, || complaint(port, 6));
     }
     write(&mut connect(&addresses), "up", 0..2000);
+    for port in first_port..first_port + 6 {
+        let log = std::fs::read_to_string(format!("{dir}/{port}/node.log")).expect("a node logs");
+        // A busy test machine may make a node late, and a warning about that is right.
+        let is_late =
+            ["stood still", "lease has run out", "a replica lags"].iter().any(|late| log.contains(late));
+        assert!(is_late || !log.contains(" WARN "), "a healthy start warns:\n{log}");
+    }
     let secret = assert_has_a_secret_of_its_own(Path::new(dir), first_port);
     assert!(up.interrupt().success());
     assert!(std::net::TcpStream::connect(("127.0.0.1", first_port)).is_err(), "a node still listens");
