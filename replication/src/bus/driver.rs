@@ -1,6 +1,7 @@
 //! Feeds the cluster core with what happens, and carries out its orders. The driver owns the sockets and the
-//! clock. Who may lead, who is in sync and who may leave is judged by the core alone; the driver's duties are
-//! listed in the documentation of [`holdfast_cluster`].
+//! clock. Who may lead, who is in sync and who may leave is judged by the core alone. Unasked the driver only
+//! stops this node: when the registry names another master, and on a member's verdict about its directory
+//! (`own_start.rs`). Its duties are listed in the documentation of [`holdfast_cluster`].
 
 use std::collections::VecDeque;
 use std::io;
