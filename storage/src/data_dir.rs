@@ -29,7 +29,7 @@ use crate::log::leftovers::free_space_for_start;
 use crate::log::reserve;
 use crate::platform::sabotage::{self, Switch};
 use crate::platform::{files, machine, random, threads};
-pub use header::{DATA_DIR_FORMAT_VERSION, DataDirError, EarlierStarts, Identity};
+pub use header::{DATA_DIR_FORMAT_VERSION, DataDirError, EarlierStarts, Identity, ImageTally};
 use header::{HEADER_FILE, io_error, read_header, write_header};
 pub use kept::KeptDirectory;
 
@@ -110,7 +110,7 @@ impl DataDir {
                 earlier: EarlierStarts::default(),
                 in_group: false,
                 has_log: false,
-                imaged: 0,
+                images: ImageTally::default(),
             },
         };
         if files::free_bytes(root).map_err(io_error("ask for the free space of", root))? < START_BYTES {
@@ -380,22 +380,23 @@ impl DataDir {
         self.change(|identity| {
             identity.images_from = identity.images_from.max(first);
             identity.covered_lsn = Lsn::ZERO;
-            identity.imaged = 0;
+            identity.images = ImageTally::default();
         })
     }
 
-    /// Notes that every record of the shard's log below `lsn` is durable in the image files, which hold
-    /// `imaged` slots. Does nothing when `lsn` is not above the noted one.
+    /// Notes that every record of the shard's log below `lsn` is durable in these `images`. The noted LSN
+    /// never decreases.
     ///
     /// # Errors
     /// When the header cannot be written; the log below `lsn` must be kept then.
-    pub fn raise_covered_lsn(&self, lsn: Lsn, imaged: usize) -> Result<(), DataDirError> {
-        if lsn <= self.identity().covered_lsn {
+    pub fn raise_covered_lsn(&self, lsn: Lsn, images: ImageTally) -> Result<(), DataDirError> {
+        let noted = self.identity();
+        if lsn <= noted.covered_lsn && images == noted.images {
             return Ok(());
         }
         self.change(|identity| {
             identity.covered_lsn = identity.covered_lsn.max(lsn);
-            identity.imaged = u16::try_from(imaged).unwrap_or(u16::MAX);
+            identity.images = images;
         })
     }
 

@@ -46,7 +46,7 @@ mod set_aside_limit;
 mod replay;
 /// FORMAT: the data directory: file names, lock, and the header that names node and shard.
 pub mod data_dir;
-/// FORMAT: the node's small state, in sled: the index of the images, and notes.
+/// FORMAT: the node's small state, in sled: the index of the images.
 pub mod node_state;
 /// Checkpoints: slot images, their manifest, the pass that makes them, and loading them.
 pub mod checkpoint;

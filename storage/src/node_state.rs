@@ -1,18 +1,11 @@
 //! FORMAT: the node's small state, kept in sled; no other module uses sled. It has rows that say where each
-//! slot's image is, and small notes that may be lost. It is an index and never the only copy of anything: at
-//! every start it is checked against the image files, and rebuilt from them when they differ (see
-//! `checkpoint/manifest.rs`).
+//! slot's image is (`image_rows.rs`). It is an index and never the only copy of anything: at every start it
+//! is checked against the directory's header and the image files, and rebuilt from these files when it is
+//! stale, broken or missing (`checkpoint/manifest.rs`).
 //!
-//! ```text
-//! tree "images"  see image_rows.rs
-//! tree "notes"   key: a name, value: bytes; name and value together at most 16 KiB
-//! ```
-//!
-//! Known faults of sled 0.34, and how this module avoids them:
-//! * Its flush is not durable. `sync_file_range.rs` turns the flush into an fdatasync; opening checks that
-//!   this works. In addition, this module syncs the file after each flush, and the directory after opening.
-//! * It writes pages that are larger than a quarter of its segment size to files that it never syncs. A page
-//!   holds at most 31 records, so records of at most 16 KiB in segments of 2 MiB never reach that size.
+//! Known faults of sled 0.34, and what follows from them:
+//! * Its flush is not durable. This module syncs sled's file after each flush, which spares most starts the
+//!   rebuilding. A power cut can still leave an older state or a broken one, so nothing may rely on it.
 //! * It panics on unexpected data, when opening or later. It therefore runs on a thread of its own, where
 //!   panics are caught. After any failure this module answers every call with that failure.
 
@@ -25,7 +18,6 @@ use parking_lot::Mutex;
 
 #[cfg(feature = "simulation")]
 use crate::platform::simulation;
-use crate::platform::sync_file_range;
 use crate::platform::{files, panics, threads};
 
 /// FORMAT: the rows that say where each slot's image is.
@@ -34,19 +26,11 @@ mod image_rows;
 mod simulated;
 
 pub use image_rows::{ImageOf, ImageRow, ImageRows, NODE_STATE_FORMAT_VERSION};
-use image_rows::{RECORD_SIZE_MAX, groups_of, numbers};
-
-/// The most bytes that a note may have, including its name.
-pub const NOTE_SIZE_MAX: usize = 16 << 10;
+use image_rows::{groups_of, numbers};
 
 const SEGMENT_SIZE: usize = 2 << 20;
-const RECORDS_PER_PAGE_MAX: usize = 31;
-const _: () = assert!(NOTE_SIZE_MAX < 64 << 10, "sled writes large records to files that it does not sync");
-const _: () = assert!(RECORDS_PER_PAGE_MAX * NOTE_SIZE_MAX < SEGMENT_SIZE / 4);
-/// sled opens a state of this size in milliseconds. If it takes this long, it hangs.
-const OPEN_TIME_MAX: Duration = Duration::from_secs(60);
-
-const _: () = assert!(RECORD_SIZE_MAX + 2 <= NOTE_SIZE_MAX);
+/// sled opens and changes a state of this size in milliseconds. If it takes this long, it hangs.
+const TIME_MAX: Duration = Duration::from_secs(60);
 
 const STAMP_KEY: &[u8] = b"stamp";
 
@@ -71,30 +55,12 @@ pub enum NodeStateError {
         /// The fault that was found.
         what: &'static str,
     },
-    /// sled's flush does not call our `sync_file_range`, so nothing that it flushes is durable.
-    #[error(
-        "node state {path}: this executable is linked wrongly: sled calls the C library's sync_file_range and not holdfast's, \
-         so what it flushes would be lost in a power cut; refusing to go on"
-    )]
-    SyncNotReplaced {
-        /// The state's directory.
-        path: PathBuf,
-    },
-    /// The note is larger than sled stores durably; nothing was written.
-    #[error("note {name:?} has {size} bytes; at most {NOTE_SIZE_MAX} with its name are kept safely")]
-    NoteTooLarge {
-        /// The note's name.
-        name: String,
-        /// Bytes of the note and its name.
-        size: usize,
-    },
 }
 
 struct Trees {
     path: PathBuf,
     db: sled::Db,
     images: sled::Tree,
-    notes: sled::Tree,
 }
 
 type Job = Box<dyn FnOnce(&Trees) + Send>;
@@ -127,7 +93,7 @@ impl NodeState {
         let at = path.to_owned();
         let thread = threads::spawn("node-state", move || serve(&at, &opened, &inbox))
             .map_err(|error| failed(path, "start its thread", error))?;
-        let rows = match result.recv_timeout(OPEN_TIME_MAX) {
+        let rows = match result.recv_timeout(TIME_MAX) {
             Ok(rows) => rows?,
             Err(mpsc::RecvTimeoutError::Timeout) => return Err(failed(path, "open", "sled hangs")),
             Err(mpsc::RecvTimeoutError::Disconnected) => {
@@ -148,7 +114,7 @@ impl NodeState {
     #[cfg(feature = "simulation")]
     fn open_simulated(path: &Path) -> Result<(Self, ImageRows), NodeStateError> {
         let simulated = simulated::Rows::open(path).map_err(|error| failed(path, "open", error))?;
-        let rows = read_images(path, simulated.of(simulated::Tree::Images).map(Ok))?;
+        let rows = read_images(path, simulated.entries().map(Ok))?;
         let state = Self {
             path: path.to_owned(),
             jobs: Mutex::default(),
@@ -178,10 +144,10 @@ impl NodeState {
     }
 
     /// Writes the `changed` rows of `all`, and removes those that `all` does not have. Writes the stamp of
-    /// `all` with them, atomically. Returns when everything is durable.
+    /// `all` with them, atomically. A power cut may undo that.
     ///
     /// # Errors
-    /// When the rows cannot be made durable; the state then answers every call with this error.
+    /// When the rows cannot be written; the state then answers every call with this error.
     pub fn put_images(
         &self,
         all: &ImageRows,
@@ -192,8 +158,7 @@ impl NodeState {
             let record = |group: u16| (group.to_be_bytes().to_vec(), all.encode_group(group));
             let stamp = (STAMP_KEY.to_vec(), Some(all.stamp().to_vec()));
             let changes = groups_of(changed).into_iter().map(record).chain([stamp]);
-            return self
-                .run_simulated("write image rows", rows, |rows| rows.put(simulated::Tree::Images, changes));
+            return self.run_simulated("write image rows", rows, |rows| rows.put(changes));
         }
         let mut batch = sled::Batch::default();
         for group in groups_of(changed) {
@@ -205,46 +170,8 @@ impl NodeState {
         batch.insert(STAMP_KEY, all.stamp().as_slice());
         self.run("write image rows", move |trees| {
             trees.images.apply_batch(batch)?;
-            trees.durable()
+            trees.flush()
         })
-    }
-
-    /// Writes a note, and returns when it is durable.
-    ///
-    /// # Errors
-    /// When the note is too large; nothing was written then. When it cannot be written; the state then
-    /// answers every call with this error.
-    pub fn put_note(&self, name: &str, value: &[u8]) -> Result<(), NodeStateError> {
-        let size = name.len() + value.len();
-        if size > NOTE_SIZE_MAX {
-            return Err(NodeStateError::NoteTooLarge { name: name.to_owned(), size });
-        }
-        #[cfg(feature = "simulation")]
-        if let Some(rows) = &self.simulated {
-            let change = (name.as_bytes().to_vec(), Some(value.to_vec()));
-            return self
-                .run_simulated("write a note", rows, |rows| rows.put(simulated::Tree::Notes, [change]));
-        }
-        let (name, value) = (name.to_owned(), value.to_vec());
-        self.run("write a note", move |trees| {
-            trees.notes.insert(name, value)?;
-            trees.durable()
-        })
-    }
-
-    /// Reads a note; `None` when there is none of this name.
-    ///
-    /// # Errors
-    /// When sled fails; the state then answers every call with this error.
-    pub fn note(&self, name: &str) -> Result<Option<Vec<u8>>, NodeStateError> {
-        #[cfg(feature = "simulation")]
-        if let Some(rows) = &self.simulated {
-            return self.run_simulated("read a note", rows, |rows| {
-                Ok(rows.get(simulated::Tree::Notes, name.as_bytes()).map(<[u8]>::to_vec))
-            });
-        }
-        let name = name.to_owned();
-        self.run("read a note", move |trees| Ok(trees.notes.get(name)?.map(|value| value.to_vec())))
     }
 
     /// The error with which every call is answered, if the state has failed.
@@ -270,11 +197,11 @@ impl NodeState {
             let _ = answer.send(outcome);
         });
         let sent = jobs.as_ref().is_some_and(|jobs| jobs.send(job).is_ok());
-        let outcome = if sent { result.recv().ok() } else { None };
+        let outcome = if sent { result.recv_timeout(TIME_MAX).ok() } else { None };
         let reason = match outcome {
             Some(Ok(value)) => return Ok(value),
             Some(Err(Failure(reason))) => reason,
-            None => "sled's thread ended".to_owned(),
+            None => "sled hangs, or its thread has ended".to_owned(),
         };
         let error = failed(&self.path, action, reason);
         *self.failed.lock() = Some(error.clone());
@@ -373,29 +300,20 @@ impl Trees {
             .path(path)
             .segment_size(SEGMENT_SIZE)
             .cache_capacity(16 << 20)
-            // `durable` flushes. Data that were not made durable need not survive.
+            // Each change is flushed at once.
             .flush_every_ms(None)
             .open()
             .map_err(of_sled)?;
         let images = db.open_tree("images").map_err(of_sled)?;
-        let notes = db.open_tree("notes").map_err(of_sled)?;
-        let trees = Self { path: path.to_owned(), db, images, notes };
-
-        let syncs_before = sync_file_range::count();
-        let starts = trees.notes.get("starts").map_err(of_sled)?;
-        let starts = starts.and_then(|bytes| bytes.as_ref().try_into().ok()).map_or(0, u64::from_le_bytes);
-        trees.notes.insert("starts", &(starts + 1).to_le_bytes()).map_err(of_sled)?;
-        trees.durable().map_err(|Failure(reason)| failed(path, "sync", reason))?;
-        if sync_file_range::count() == syncs_before {
-            return Err(NodeStateError::SyncNotReplaced { path: path.to_owned() });
-        }
+        let trees = Self { path: path.to_owned(), db, images };
+        trees.flush().map_err(|Failure(reason)| failed(path, "sync", reason))?;
         trees.sync_directory().map_err(|Failure(reason)| failed(path, "sync the directory", reason))?;
         let rows = read_images(path, trees.images.iter().map(|row| row.map_err(of_sled)))?;
         Ok((trees, rows))
     }
 
-    /// Returns when all writes are durable: flushes sled, then syncs its file with fdatasync.
-    fn durable(&self) -> Result<(), Failure> {
+    /// Flushes sled, then syncs its file with fdatasync.
+    fn flush(&self) -> Result<(), Failure> {
         self.db.flush()?;
         files::open_read(&self.path.join("db"))?.sync_data()?;
         Ok(())

@@ -41,7 +41,7 @@ fn records_have_the_bytes_of_the_samples() {
 }
 
 #[test]
-fn rows_and_notes_come_back_after_reopening() {
+fn rows_come_back_after_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("state");
     let mut all = rows(300);
@@ -53,23 +53,8 @@ fn rows_and_notes_come_back_after_reopening() {
     all.rows.insert(slot(18), row(3, 64));
     (all.newest_file, all.generation) = (3, 2);
     state.put_images(&all, [slot(17), slot(18)]).unwrap();
-    state.put_note("last-save", b"12").unwrap();
     drop(state);
-    let (state, found) = NodeState::open(&path).unwrap();
-    assert_eq!(found, all);
-    assert_eq!(state.note("last-save").unwrap().as_deref(), Some(b"12".as_slice()));
-    assert_eq!(state.note("other").unwrap(), None);
-}
-
-#[test]
-fn every_put_is_synced_by_the_function_that_sled_calls_in_this_binary() {
-    let dir = tempfile::tempdir().unwrap();
-    let (state, _) = NodeState::open(&dir.path().join("state")).unwrap();
-    for turn in 0..20u64 {
-        let before = sync_file_range::count();
-        state.put_note("n", &turn.to_le_bytes()).unwrap();
-        assert!(sync_file_range::count() > before, "put {turn} was flushed without an fdatasync");
-    }
+    assert_eq!(NodeState::open(&path).unwrap().1, all);
 }
 
 #[test]
@@ -122,21 +107,5 @@ fn after_a_panic_every_call_returns_the_same_error() {
     let (state, _) = NodeState::open(&dir.path().join("state")).unwrap();
     let error = state.run::<()>("try", |_| panic!("as sled does")).unwrap_err();
     assert!(error.to_string().ends_with("try: sled panicked: as sled does"), "{error}");
-    assert_eq!(state.put_note("n", b"v").unwrap_err().to_string(), error.to_string());
-}
-
-#[test]
-fn records_that_sled_would_put_into_unsynced_files_are_refused_and_allowed_ones_never_get_there() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("state");
-    let (state, _) = NodeState::open(&path).unwrap();
-    let error = state.put_note("n", &vec![0; NOTE_SIZE_MAX]).unwrap_err();
-    assert!(matches!(error, NodeStateError::NoteTooLarge { .. }), "{error}");
-    let mut rng = fastrand::Rng::with_seed(4);
-    for turn in 0..300 {
-        let value: Vec<u8> = (0..NOTE_SIZE_MAX - 8).map(|_| rng.u8(..)).collect();
-        state.put_note(&format!("n{}", turn % 70), &value).unwrap();
-    }
-    drop(state);
-    assert_eq!(fs::read_dir(path.join("blobs")).unwrap().count(), 0);
+    assert_eq!(state.put_images(&rows(1), []).unwrap_err().to_string(), error.to_string());
 }

@@ -90,12 +90,13 @@ const ONE_NODE: Simulation = |seed| simulate_one_node(seed).1;
 const TWO_NODES: Simulation = |seed| simulate_two_nodes(seed).2;
 
 /// Each broken rule must be found within this number of seeds.
-const SABOTAGE: [(Switch, Simulation, u64); 6] = [
+const SABOTAGE: [(Switch, Simulation, u64); 7] = [
     (Switch::TornTailKept, ONE_NODE, 100),
     (Switch::SequenceCheckSkipped, ONE_NODE, 20),
     (Switch::LoneMasterAcksUndurable, ONE_NODE, 20),
     (Switch::BootIdIgnored, ONE_NODE, 20),
     (Switch::FsyncSkipped, ONE_NODE, 20),
+    (Switch::StaleIndexTrusted, ONE_NODE, 300),
     (Switch::TruncatedBelowImages, TWO_NODES, 60),
 ];
 

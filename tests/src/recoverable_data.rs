@@ -26,7 +26,6 @@ use parking_lot::Mutex;
 /// Number of slots in use.
 pub const SLOTS: u16 = 64;
 const KEYS_PER_SLOT: u64 = 16;
-const NOTE: &str = "count";
 const SHARD: ShardId = ShardId([1; 20]);
 const METADATA: ShardId = ShardId([2; 20]);
 
@@ -37,12 +36,10 @@ pub enum Ack {
     Started(u64),
     /// The log durably holds the record of this slot with this sequence.
     Logged(u16, u64),
-    /// The image of this slot as of this sequence is durable, and so is the manifest.
+    /// The image of this slot as of this sequence is durable.
     Imaged(u16, u64),
     /// A checkpoint pass is complete: the images hold all records below this LSN.
     Covered(u64),
-    /// The note in the node's state has this value.
-    Note(u64),
     /// The metadata log holds the entry with this number.
     Metadata(u64),
 }
@@ -54,7 +51,6 @@ impl fmt::Display for Ack {
             Self::Logged(slot, sequence) => write!(f, "logged {slot} {sequence}"),
             Self::Imaged(slot, sequence) => write!(f, "imaged {slot} {sequence}"),
             Self::Covered(lsn) => write!(f, "covered {lsn}"),
-            Self::Note(value) => write!(f, "note {value}"),
             Self::Metadata(number) => write!(f, "metadata {number}"),
         }
     }
@@ -71,7 +67,6 @@ impl Ack {
             "logged" => Self::Logged(number()? as u16, number()?),
             "imaged" => Self::Imaged(number()? as u16, number()?),
             "covered" => Self::Covered(number()?),
-            "note" => Self::Note(number()?),
             "metadata" => Self::Metadata(number()?),
             _ => return None,
         })
@@ -87,7 +82,6 @@ pub struct Acked {
     logged: BTreeMap<u16, u64>,
     imaged: BTreeMap<u16, u64>,
     covered: u64,
-    note: u64,
     metadata: u64,
 }
 
@@ -101,7 +95,6 @@ impl Acked {
             Ack::Logged(slot, sequence) => raise(self.logged.entry(slot).or_default(), sequence),
             Ack::Imaged(slot, sequence) => raise(self.imaged.entry(slot).or_default(), sequence),
             Ack::Covered(lsn) => raise(&mut self.covered, lsn),
-            Ack::Note(value) => raise(&mut self.note, value),
             Ack::Metadata(number) => raise(&mut self.metadata, number),
         }
     }
@@ -174,7 +167,6 @@ pub struct RecoverableData {
     metadata: Arc<Log>,
     next_metadata: AtomicU64,
     slots: Slots,
-    next_note: AtomicU64,
 }
 
 struct Slots(Vec<Mutex<Slot>>);
@@ -233,8 +225,6 @@ impl RecoverableData {
         let manifest = Arc::new(Manifest::open(dir.clone())?);
         let slots = Slots((0..SLOTS).map(|_| Mutex::default()).collect());
         load_all(&manifest, 2, &slots)?;
-        let note = manifest.state().note(NOTE)?.unwrap_or_default();
-        let note = <[u8; 8]>::try_from(note.as_slice()).map_or(0, u64::from_le_bytes);
         let config = LogConfig {
             segment_size: 512 << 10,
             fsync: FsyncPolicy::Always,
@@ -268,7 +258,6 @@ impl RecoverableData {
             metadata,
             next_metadata: AtomicU64::new(metadata_entries + 1),
             slots,
-            next_note: AtomicU64::new(note + 1),
         })
     }
 
@@ -282,7 +271,6 @@ impl RecoverableData {
         };
         // This recovery has already taken the next incarnation.
         at_least("incarnation".to_owned(), self.dir.identity().incarnation.0 - 1, acked.incarnation);
-        at_least("note".to_owned(), self.next_note.load(Ordering::Relaxed) - 1, acked.note);
         at_least("covered LSN".to_owned(), self.checkpointer.manifest().covered_lsn().0, acked.covered);
         at_least("metadata log".to_owned(), self.next_metadata.load(Ordering::Relaxed) - 1, acked.metadata);
         for (slot, sequence) in &acked.imaged {
@@ -295,15 +283,6 @@ impl RecoverableData {
         }
         losses.extend((0..SLOTS).filter_map(|slot| self.slots[usize::from(slot)].lock().difference(slot)));
         losses
-    }
-
-    /// Node states that were set aside because sled could not read them. They hold nothing that must not be
-    /// lost, but a power cut should not damage them.
-    pub fn unreadable_states(&self) -> impl Iterator<Item = String> {
-        let names = std::fs::read_dir(self.dir.set_aside_dir()).into_iter().flatten().flatten();
-        names
-            .map(|entry| entry.file_name().to_string_lossy().into_owned())
-            .filter(|name| name.starts_with("state"))
     }
 
     /// Writes on several threads and reports to `on_ack` what is durable, until the process is killed or
@@ -327,7 +306,6 @@ impl RecoverableData {
             scope.spawn(|| run("write", &|| self.write(on_ack)));
             scope.spawn(|| run("metadata", &|| self.write_metadata(on_ack)));
             scope.spawn(|| run("checkpoint", &|| self.checkpoint(on_ack)));
-            scope.spawn(|| run("note", &|| self.note(on_ack)));
         });
         match failures.into_inner().pop() {
             Some(error) => Err(error),
@@ -383,13 +361,6 @@ impl RecoverableData {
         let report = self.checkpointer.run(&source)?;
         on_ack(Ack::Covered(report.covered_lsn.0));
         self.log.release_below(report.covered_lsn)?;
-        Ok(())
-    }
-
-    fn note(&self, on_ack: &impl Fn(Ack)) -> anyhow::Result<()> {
-        let value = self.next_note.fetch_add(1, Ordering::Relaxed);
-        self.checkpointer.manifest().state().put_note(NOTE, &value.to_le_bytes())?;
-        on_ack(Ack::Note(value));
         Ok(())
     }
 }

@@ -111,11 +111,7 @@ fn cut_power(cuts: usize, mode: &str, skip_sync: Option<&str>) -> Option<Vec<Str
         mounted = MountedImage::mount(&disk(cut)).expect("mount the disk after the cut");
         change_boot_id_of_logs(&mounted.path().join("node")).expect("the logs can be written");
         let losses = match RecoverableData::recover(&mounted.path().join("node")) {
-            Ok(data) => {
-                let mut losses = data.losses(&acked);
-                losses.extend(data.unreadable_states().map(|name| format!("{name} was set aside")));
-                losses
-            }
+            Ok(data) => data.losses(&acked),
             Err(error) => vec![format!("cannot be recovered: {error:#}")],
         };
         if !losses.is_empty() {
@@ -131,6 +127,14 @@ fn cut_power(cuts: usize, mode: &str, skip_sync: Option<&str>) -> Option<Vec<Str
 fn nothing_acknowledged_as_durable_is_missing_after_a_power_cut() {
     let cuts = std::env::var("POWER_CUTS").ok().and_then(|cuts| cuts.parse().ok()).unwrap_or(CUTS);
     if let Some(losses) = cut_power(cuts, "all", None) {
+        assert!(losses.is_empty(), "{losses:#?}");
+    }
+}
+
+/// sled's files are then stale, broken or missing after nearly every cut.
+#[test]
+fn nothing_is_lost_when_the_index_of_the_images_is_never_synced() {
+    if let Some(losses) = cut_power(10, "all", Some("sync:/state")) {
         assert!(losses.is_empty(), "{losses:#?}");
     }
 }
@@ -163,11 +167,6 @@ fn the_loss_is_seen_when_the_metadata_log_is_not_synced() {
 #[test]
 fn the_loss_is_seen_when_image_files_are_not_synced() {
     assert_loss_without_syncs_of("sync:/images/", "all");
-}
-
-#[test]
-fn the_loss_is_seen_when_the_node_state_is_not_synced() {
-    assert_loss_without_syncs_of("sync:/state/", "all");
 }
 
 #[test]

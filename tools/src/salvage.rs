@@ -256,6 +256,9 @@ fn describe_losses(losses: &Losses, keys: u64) -> String {
     }
     lines.extend(losses.images.iter().take(LINES_MAX).map(|(slot, image)| lost_image(*slot, image)));
     lines.extend(and_more(losses.images.len(), "slots whose image is damaged"));
+    if let Some(what) = &losses.unknown_images {
+        lines.push(format!("LOST: {what}. It is unknown which slots go back or are empty"));
+    }
     lines.extend(losses.places.iter().take(LINES_MAX).map(lost_place));
     lines.extend(and_more(losses.places.len(), "places that cannot be read"));
     lines.extend(losses.slots.iter().take(LINES_MAX).map(|(slot, ended)| slot_with_gap(*slot, ended)));

@@ -1,25 +1,24 @@
-//! The manifest: which image of each slot is the newest, and where it is. It is kept in memory and, durably,
-//! in the node's small state. When that state is stale, broken or missing, the manifest is rebuilt from the
-//! image files, which describe themselves.
+//! The manifest: which image of each slot is the newest, and where it is. It is kept in memory, and for the
+//! next start in the node's small state. A power cut may leave that state stale, broken or missing. The
+//! manifest is then rebuilt from the image files, which describe themselves.
 //!
-//! Every change of the manifest comes with a new image file, and a file is removed only after a later change.
-//! So a start can decide by this table:
+//! So nothing relies on the state. An image file is removed only when durable files have newer images of all
+//! its slots. The log is shortened only when the directory's header says how much of it the images cover, and
+//! with that the header gets their [`ImageTally`]. A start decides by this table:
 //!
 //! | small state | image files | meaning and action |
 //! |---|---|---|
-//! | A. opens, and its rows match their stamp | the newest is the one in the stamp, and all rows have their bytes | in order |
-//! | B. as A, or missing | one is newer than the stamp | behind, as a crash during a pass leaves it: rebuild rows, keep notes |
-//! | C. fails, panics, hangs, or does not match its stamp | | broken: set it aside and rebuild it; notes are lost |
-//! | D. as A | a row's bytes are missing, or there are only older images | image files were lost: refuse to start |
-//! | E. B or C | a file cannot be scanned | both are damaged: refuse to start |
+//! | A. opens, matches its stamp, reaches the header's tally | none is newer than the stamp, and all rows have their bytes | in order |
+//! | B. opens, or is missing | anything else | stale: scan the files |
+//! | C. fails, panics, hangs, or does not match its stamp | | broken: set it aside, scan the files |
+//! | D. B or C | the scan finds less than the state's rows or the header's tally | image files were lost: refuse to start |
+//! | E. B or C | a file cannot be scanned | damaged: refuse to start |
 //!
 //! In rows D and E a node whose shard has other members starts without its images and copies everything
 //! ([`Manifest::open_unusable`]), unless there is no image file at all.
 //!
 //! A state that fails while the node runs (full disk, failed sync) is also set aside, at the next change, and
-//! written anew from memory, because sled does not recover from an error by itself. How much of the log the
-//! images cover is noted in the directory's header and not in the state, so the state is never the only copy
-//! of anything important.
+//! written anew from memory, because sled does not recover from an error by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -31,9 +30,10 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::checkpoint::image_files::{self, ImageFile, ImageFileError, ImageFileWriter};
 use crate::checkpoint::image_format::ImageStamp;
-use crate::data_dir::{DataDir, DataDirError};
+use crate::data_dir::{DataDir, DataDirError, ImageTally};
 use crate::node_state::{ImageOf, ImageRow, ImageRows, NodeState, NodeStateError};
 use crate::platform::files;
+use crate::platform::sabotage::{self, Switch};
 use crate::set_aside_limit;
 
 /// Why the manifest cannot be opened or changed.
@@ -117,10 +117,11 @@ impl Manifest {
         Self::open_with(dir, false)
     }
 
-    /// As [`Self::open`], but image files may be missing or cut. Their images cannot be loaded.
+    /// As [`Self::open`], but image files may be missing or cut. Their images cannot be loaded. If the
+    /// small state does not say which these were, [`Self::check_tally`] fails.
     ///
     /// # Errors
-    /// As [`Self::open`], unless the small state says which images there were.
+    /// When a file cannot be scanned and the small state is of no use either.
     pub fn open_despite_losses(dir: Arc<DataDir>) -> Result<Self, ManifestError> {
         Self::open_with(dir, true)
     }
@@ -134,34 +135,12 @@ impl Manifest {
         // Rows must not refer to such files.
         files::sync_directory(&directory).map_err(image_files::io_error("sync", &directory))?;
 
-        let (state, rows) = match open_state(&dir.state(), images_from)? {
-            Ok((state, known)) => {
-                (state, check_rows(known, &directory, &found, images_from, may_lack_images)?)
-            }
-            Err(reason) => {
-                let rows =
-                    scan(&directory, images_from).map_err(|source| ManifestError::Rebuild { source })?;
-                let aside = set_state_aside(&dir)?;
-                let (state, _) = NodeState::open(&dir.state())?;
-                tracing::warn!(
-                    reason,
-                    set_aside = aside.map(|path| path.display().to_string()),
-                    images = rows.rows.len(),
-                    "the node's small state is broken; it was set aside and rebuilt from the image files"
-                );
-                (state, CheckedRows { changed: rows.rows.keys().copied().collect(), rows })
-            }
+        let (state, known) = open_or_replace_state(&dir)?;
+        let rebuilt = rebuild_if_stale(&dir, &known, &found, may_lack_images)?;
+        let (state, rows) = match rebuilt {
+            Some(rows) => (store_all(&dir, state, &rows)?, rows),
+            None => (state, known),
         };
-        let CheckedRows { rows, changed } = rows;
-        let imaged = usize::from(dir.identity().imaged);
-        if rows.rows.len() < imaged {
-            let what =
-                format!("{} of {imaged} slots have an image in {}", rows.rows.len(), directory.display());
-            return Err(lost(&directory, &found, what));
-        }
-        if !changed.is_empty() {
-            state.put_images(&rows, changed)?;
-        }
         let next_file = images_from.max(rows.newest_file + 1);
         let manifest = Self {
             dir,
@@ -180,7 +159,7 @@ impl Manifest {
     /// # Errors
     /// When the directory cannot be changed, or the small state fails even after it was rebuilt.
     pub fn open_void(dir: Arc<DataDir>) -> Result<Self, ManifestError> {
-        let newest_known = match open_state(&dir.state(), 0)? {
+        let newest_known = match NodeState::open(&dir.state()) {
             Ok((_, rows)) => rows.newest_file,
             // [`Self::open`] finds this, too, and builds the state anew.
             Err(_) => 0,
@@ -192,22 +171,20 @@ impl Manifest {
     }
 
     /// As [`Self::open`], for images that cannot all be read, and that a copy of a master's data will
-    /// replace. Whatever is wrong with them, nothing is changed before [`Self::void_all`]: until then, the
-    /// next start finds the same.
+    /// replace. Whatever is wrong with them, no file of them is changed before [`Self::void_all`]: until
+    /// then, the next start finds the same.
     ///
     /// # Errors
     /// When the directory cannot be read, or the small state fails even after it was rebuilt.
     pub fn open_unusable(dir: Arc<DataDir>) -> Result<Self, ManifestError> {
         let (directory, images_from) = (dir.images(), dir.identity().images_from);
-        let (state, rows) = match open_state(&dir.state(), images_from)? {
-            Ok(opened) => opened,
-            Err(reason) => {
-                set_state_aside(&dir)?;
-                tracing::warn!(reason, "the node's small state is broken, too; it was set aside");
-                NodeState::open(&dir.state())?
-            }
-        };
+        let (state, known) = open_or_replace_state(&dir)?;
         let found = image_files::list(&directory, false)?;
+        // Images that are only outdated may be loaded after all, so their rows must not be stale.
+        let (state, rows) = match rebuild_if_stale(&dir, &known, &found, false) {
+            Ok(Some(rows)) => (store_all(&dir, state, &rows)?, rows),
+            Ok(None) | Err(_) => (state, known),
+        };
         let newest = found.last_key_value().map_or(0, |(&newest, _)| newest).max(rows.newest_file);
         let next_file = AtomicU64::new(images_from.max(newest + 1));
         let (state, current) = (Mutex::new(Arc::new(state)), Mutex::new(Current { rows, images_from }));
@@ -245,19 +222,34 @@ impl Manifest {
     /// # Errors
     /// When it cannot be noted durably; the log must be kept then.
     pub fn raise_covered_lsn(&self, lsn: Lsn) -> Result<(), ManifestError> {
-        // The number of rows only grows, until all of them are void.
-        let imaged = self.current.lock().rows.rows.len();
-        Ok(self.dir.raise_covered_lsn(lsn, imaged)?)
+        let current = self.current.lock();
+        Ok(self.dir.raise_covered_lsn(lsn, tally_of(&current.rows))?)
+    }
+
+    /// Notes the tally of the images in the directory's header, so that the loss of any of their files shows
+    /// without the small state.
+    ///
+    /// # Errors
+    /// When it cannot be noted durably.
+    pub fn note_tally(&self) -> Result<(), ManifestError> {
+        self.raise_covered_lsn(Lsn::ZERO)
+    }
+
+    /// Checks that the rows are not older than the directory's header. They can be after
+    /// [`Self::open_despite_losses`] and [`Self::open_unusable`].
+    ///
+    /// # Errors
+    /// When images are lost, and it is unknown which.
+    pub fn check_tally(&self) -> Result<(), ManifestError> {
+        match shortfall(&self.dir, &self.current.lock().rows) {
+            Some(what) => Err(ManifestError::ImagesLost { what }),
+            None => Ok(()),
+        }
     }
 
     /// The data directory of this manifest.
     pub fn data_dir(&self) -> &Arc<DataDir> {
         &self.dir
-    }
-
-    /// The node's small state, for its notes. Do not keep it: it is replaced after a failure.
-    pub fn state(&self) -> Arc<NodeState> {
-        self.state.lock().clone()
     }
 
     /// The directory of the image files.
@@ -274,11 +266,11 @@ impl Manifest {
         ImageFileWriter::create(&self.directory, number, self.dir.identity().node)
     }
 
-    /// Replaces rows, durably. Then removes files that no row needs any more. `newest_file` is the highest
-    /// number of the files that were published for these rows.
+    /// Replaces rows by those of published files. Then removes files that no row needs any more.
+    /// `newest_file` is the highest number of the files that were published for these rows.
     ///
     /// # Errors
-    /// When the rows cannot be made durable. The manifest in memory is unchanged then.
+    /// When the small state fails. The manifest in memory is unchanged then.
     pub fn commit(&self, changes: &[(ImageOf, ImageRow)], newest_file: u64) -> Result<(), ManifestError> {
         let current = self.current.lock();
         self.commit_locked(current, changes, newest_file)
@@ -365,15 +357,7 @@ impl Manifest {
     fn working_state(&self, rows: &ImageRows) -> Result<Arc<NodeState>, ManifestError> {
         let mut state = self.state.lock();
         let Some(failure) = state.failure() else { return Ok(state.clone()) };
-        let aside = set_state_aside(&self.dir)?;
-        let (new, _) = NodeState::open(&self.dir.state())?;
-        new.put_images(rows, rows.rows.keys().copied())?;
-        tracing::warn!(
-            reason = %failure,
-            set_aside = aside.map(|path| path.display().to_string()),
-            "the node's small state has failed; it was set aside and written anew"
-        );
-        *state = Arc::new(new);
+        *state = Arc::new(replace_state(&self.dir, &failure, rows)?);
         Ok(state.clone())
     }
 
@@ -416,7 +400,7 @@ impl Manifest {
     }
 }
 
-/// Reverts a change of rows that could not be made durable.
+/// Reverts a change of rows that could not be written.
 struct Undo {
     rows: Vec<(ImageOf, Option<ImageRow>)>,
     newest_file: u64,
@@ -468,26 +452,51 @@ fn remove_void(
     Ok(())
 }
 
-/// Opens the small state. The inner error is the reason why the state is broken and has to be rebuilt.
-fn open_state(
-    path: &Path,
-    images_from: u64,
-) -> Result<Result<(NodeState, ImageRows), String>, ManifestError> {
-    let (state, mut rows) = match NodeState::open(path) {
-        Ok(opened) => opened,
-        // A rebuilt state would fail in the same way.
-        Err(error @ NodeStateError::SyncNotReplaced { .. }) => return Err(error.into()),
-        Err(error) => return Ok(Err(error.to_string())),
-    };
+/// Opens the small state. One that is broken is replaced by an empty one.
+fn open_or_replace_state(dir: &DataDir) -> Result<(NodeState, ImageRows), ManifestError> {
+    open_state(dir).or_else(|failure| {
+        let rows = ImageRows::default();
+        Ok((replace_state(dir, &failure, &rows)?, rows))
+    })
+}
+
+fn open_state(dir: &DataDir) -> Result<(NodeState, ImageRows), NodeStateError> {
+    let (state, mut rows) = NodeState::open(&dir.state())?;
+    let images_from = dir.identity().images_from;
     let void: Vec<ImageOf> =
         rows.rows.iter().filter(|(_, row)| row.file < images_from).map(|(of, _)| *of).collect();
     if !void.is_empty() {
-        // The process ended in [`Manifest::void_all`], after the header was written.
+        // The state is from before [`Manifest::void_all`].
         rows.rows.retain(|_, row| row.file >= images_from);
         rows.generation += 1;
         state.put_images(&rows, void)?;
     }
-    Ok(Ok((state, rows)))
+    Ok((state, rows))
+}
+
+/// Writes all `rows`. A state that a power cut has damaged may open, and fail only now; it is replaced then.
+fn store_all(dir: &DataDir, state: NodeState, rows: &ImageRows) -> Result<NodeState, ManifestError> {
+    match state.put_images(rows, rows.rows.keys().copied()) {
+        Ok(()) => Ok(state),
+        Err(failure) => replace_state(dir, &failure, rows),
+    }
+}
+
+/// Sets the small state aside, and makes a new one with these `rows`.
+fn replace_state(
+    dir: &DataDir,
+    failure: &NodeStateError,
+    rows: &ImageRows,
+) -> Result<NodeState, ManifestError> {
+    let aside = set_state_aside(dir)?;
+    let (state, _) = NodeState::open(&dir.state())?;
+    state.put_images(rows, rows.rows.keys().copied())?;
+    tracing::warn!(
+        reason = %failure,
+        set_aside = aside.map(|path| path.display().to_string()),
+        "the node's small state is broken; it is only an index, and is set aside and built anew"
+    );
+    Ok(state)
 }
 
 fn set_state_aside(dir: &DataDir) -> Result<Option<PathBuf>, ManifestError> {
@@ -507,43 +516,60 @@ fn set_state_aside(dir: &DataDir) -> Result<Option<PathBuf>, ManifestError> {
     Ok(Some(aside))
 }
 
-struct CheckedRows {
-    rows: ImageRows,
-    /// Rows that are not in the small state yet.
-    changed: BTreeSet<ImageOf>,
+fn tally_of(rows: &ImageRows) -> ImageTally {
+    let file_sum = rows.rows.values().fold(0, |sum: u64, row| sum.saturating_add(row.file));
+    ImageTally { slots: u16::try_from(rows.rows.len()).unwrap_or(u16::MAX), file_sum }
 }
 
-/// Checks the rows of an intact state against the existing image files, and updates them when a file is
-/// newer.
-fn check_rows(
-    known: ImageRows,
-    directory: &Path,
+/// Describes how these rows fall short of the tally in the directory's header; `None` when they reach it.
+fn shortfall(dir: &DataDir, rows: &ImageRows) -> Option<String> {
+    let (found, noted, path) = (tally_of(rows), dir.identity().images, dir.images());
+    (!found.reaches(noted)).then(|| match found.slots < noted.slots {
+        true => format!("{} of {} slots have an image in {}", found.slots, noted.slots, path.display()),
+        false => format!("some slots have only older images in {} than they had", path.display()),
+    })
+}
+
+/// Checks the `known` rows of the small state against the directory's header and the image files (`found`:
+/// number → length). Returns the rows that the files give; `None` when the known ones stay.
+fn rebuild_if_stale(
+    dir: &DataDir,
+    known: &ImageRows,
     found: &BTreeMap<u64, u64>,
-    images_from: u64,
     may_lack_images: bool,
-) -> Result<CheckedRows, ManifestError> {
+) -> Result<Option<ImageRows>, ManifestError> {
+    let directory = dir.images();
+    let refuse = |what| if may_lack_images { Ok(()) } else { Err(lost(&directory, found, what)) };
     let newest = found.last_key_value().map_or(0, |(&newest, _)| newest);
-    if newest <= known.newest_file {
-        return match missing_image(&known, found).filter(|_| !may_lack_images) {
-            None => Ok(CheckedRows { rows: known, changed: BTreeSet::new() }),
-            Some(what) => Err(lost(directory, found, what)),
-        };
+    // The rows of one file are written in portions, so a stale state may know the newest file.
+    let seems_current = newest <= known.newest_file
+        && (shortfall(dir, known).is_none() || sabotage::is_on(Switch::StaleIndexTrusted));
+    // An image that is missing need not be lost: a newer one, which the state lacks, may have replaced it.
+    let missing = missing_image(known, found);
+    if seems_current && missing.is_none() {
+        return Ok(None);
     }
-    let mut rows = scan(directory, images_from).map_err(|source| ManifestError::Rebuild { source })?;
+    let mut rows = match (scan(&directory, dir.identity().images_from), missing) {
+        (Ok(rows), _) => rows,
+        (Err(_), Some(what)) if seems_current => return refuse(what).map(|()| None),
+        (Err(source), _) => return Err(ManifestError::Rebuild { source }),
+    };
     for (of, row) in &known.rows {
         if rows.rows.get(of).is_none_or(|found| found.freshness() < row.freshness()) {
-            let what = format!("the image of {of} that was in image file {} is missing", row.file);
-            return Err(ManifestError::ImagesLost { what });
+            refuse(format!("the newest image of {of}, which was in image file {}, is missing", row.file))?;
+            rows.rows.insert(*of, *row);
         }
     }
+    shortfall(dir, &rows).map_or(Ok(()), refuse)?;
+    rows.newest_file = rows.newest_file.max(known.newest_file);
     rows.generation = known.generation + 1;
     tracing::info!(
         newest_file = newest,
         newest_known = known.newest_file,
         images = rows.rows.len(),
-        "the manifest was behind the image files, as a crash in a checkpoint leaves it, and was brought up to date from them"
+        "the manifest was behind the image files, as a crash or a power cut leaves it, and was brought up to date from them"
     );
-    Ok(CheckedRows { changed: rows.rows.keys().copied().collect(), rows })
+    Ok(Some(rows))
 }
 
 /// The error for missing images: with no image file left (`found`: number → length), the directory itself may

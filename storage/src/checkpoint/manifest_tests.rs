@@ -70,19 +70,17 @@ fn rows_survive_a_restart_and_files_without_rows_are_removed() {
 }
 
 #[test]
-fn a_manifest_behind_its_files_is_brought_up_to_date_and_keeps_the_rest() {
+fn a_manifest_behind_its_files_is_brought_up_to_date() {
     let temp = tempfile::tempdir().unwrap();
     let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
     let manifest = Manifest::open(dir.clone()).unwrap();
     store(&manifest, &[1, 2], 5);
-    manifest.state().put_note("n", b"kept").unwrap();
     publish(&manifest, &[2], 6);
     drop(manifest);
     for _ in 0..2 {
         let manifest = Manifest::open(dir.clone()).unwrap();
         assert_eq!(sequences(&manifest), [(slot(1), 5), (slot(2), 6)]);
         assert_eq!(manifest.covered_lsn(), Lsn(5));
-        assert_eq!(manifest.state().note("n").unwrap().as_deref(), Some(b"kept".as_slice()));
         assert_eq!(set_aside(&dir), 0);
     }
 }
@@ -125,6 +123,79 @@ fn a_missing_or_broken_state_is_rebuilt_from_the_images() {
     }
 }
 
+/// Closes the manifest, copies its small state to `to`, and opens it again.
+fn save_state(manifest: Manifest, to: &Path) -> Manifest {
+    let (dir, rows) = (manifest.dir.clone(), manifest.rows());
+    drop(manifest);
+    NodeState::open(to).unwrap().0.put_images(&rows, rows.rows.keys().copied()).unwrap();
+    Manifest::open(dir).unwrap()
+}
+
+fn put_back_state(dir: &DataDir, from: &Path) {
+    fs::remove_dir_all(dir.state()).unwrap();
+    fs::rename(from, dir.state()).unwrap();
+}
+
+/// The older state knows the newest file, but only the first portion of its rows.
+#[test]
+fn a_state_from_the_middle_of_a_file_is_not_believed() {
+    // Slot 3 keeps the first file alive; without it, the older state names a file that is gone.
+    for (first, is_covered) in [(&[1, 2, 3][..], true), (&[1, 2], true), (&[1, 2], false)] {
+        let (temp, older) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let older = older.path().join("state");
+        let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
+        let manifest = Manifest::open(dir.clone()).unwrap();
+        store(&manifest, first, 5);
+        let (changes, file) = publish(&manifest, &[1, 2], 6);
+        manifest.commit(&changes[..1], file).unwrap();
+        let manifest = save_state(manifest, &older);
+        manifest.commit(&changes[1..], file).unwrap();
+        if is_covered {
+            manifest.raise_covered_lsn(Lsn(6)).unwrap();
+        }
+        let rows = manifest.rows().rows;
+        drop(manifest);
+        put_back_state(&dir, &older);
+        assert_eq!(Manifest::open(dir).unwrap().rows().rows, rows, "{first:?}, {is_covered}");
+    }
+}
+
+/// Every slot still has an image, and the older state fits the files that are left.
+#[test]
+fn a_lost_file_is_noticed_when_the_state_is_older_or_missing() {
+    for is_missing in [false, true] {
+        let (temp, older) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let older = older.path().join("state");
+        let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
+        let manifest = Manifest::open(dir.clone()).unwrap();
+        store(&manifest, &[1, 2], 5);
+        let manifest = save_state(manifest, &older);
+        store(&manifest, &[2], 6);
+        drop(manifest);
+        match is_missing {
+            true => fs::remove_dir_all(dir.state()).unwrap(),
+            false => put_back_state(&dir, &older),
+        }
+        fs::remove_file(image_files::path_of(&dir.images(), 2)).unwrap();
+        for open_anyway in [Manifest::open_despite_losses, Manifest::open_unusable] {
+            let error = Manifest::open(dir.clone()).err().unwrap();
+            assert!(matches!(error, ManifestError::ImagesLost { .. }), "{error}");
+            assert!(open_anyway(dir.clone()).unwrap().check_tally().is_err());
+        }
+    }
+}
+
+#[test]
+fn the_header_has_the_tally_of_images_that_were_moved() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
+    let manifest = Manifest::open(dir.clone()).unwrap();
+    store(&manifest, &[1, 2, 3], 5);
+    store(&manifest, &[1, 2], 6);
+    assert_eq!(crate::checkpoint::rewrite::run(&manifest, 1 << 20).unwrap(), 1);
+    assert_eq!(dir.identity().images, ImageTally { slots: 3, file_sum: 2 + 2 + 3 });
+}
+
 #[test]
 fn a_lost_or_truncated_image_file_is_refused() {
     for (cut, behind) in [(None, false), (Some(100), false), (None, true)] {
@@ -152,7 +223,7 @@ fn a_lost_or_truncated_image_file_is_refused() {
     }
 }
 
-/// Without the state, only the number of images in the directory's header shows that a file is missing.
+/// Without the state, only the tally in the directory's header shows that a file is missing.
 #[test]
 fn lost_images_are_noticed_when_the_state_is_lost_too() {
     for lost in [&[2][..], &[1, 2]] {
@@ -242,7 +313,7 @@ fn usage_counts_the_newest_images_only() {
 }
 
 #[test]
-fn a_change_of_rows_that_is_not_durable_is_reverted() {
+fn a_change_of_rows_that_is_not_written_is_reverted() {
     let temp = tempfile::tempdir().unwrap();
     let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
     let manifest = Manifest::open(dir).unwrap();

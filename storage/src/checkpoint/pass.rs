@@ -333,8 +333,8 @@ impl Checkpointer {
         Ok(report)
     }
 
-    /// Syncs the image file, waits until the log is safe, gives the file its final name, and makes its rows
-    /// durable in the manifest. The rows are written in portions, because writing all of them at once took so
+    /// Syncs the image file, waits until the log is safe, gives the file its final name, and adds its rows
+    /// to the manifest. The rows are written in portions, because writing all of them at once took so
     /// much memory and time that clients noticed it.
     fn finish(
         &self,
@@ -362,8 +362,8 @@ fn wait(source: &impl SlotSource, lsn: Lsn) -> Result<(), PassError> {
     source.wait_until_safe(lsn).map_err(|reason| PassError::LogNotSafe { lsn, reason })
 }
 
-/// Number of rows that are made durable together.
-const ROWS_AT_ONCE: usize = 2048;
+/// Number of rows that are written together. Simulations use few slots, and need several portions, too.
+const ROWS_AT_ONCE: usize = if cfg!(feature = "simulation") { 8 } else { 2048 };
 
 struct OpenFile {
     writer: ImageFileWriter,

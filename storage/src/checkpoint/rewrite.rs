@@ -41,6 +41,7 @@ pub fn run(manifest: &Manifest, file_size: u64) -> Result<u64, ManifestError> {
         let moved = move_some(manifest, rest, file_size)?;
         rest = rest.get(moved..).unwrap_or_default();
     }
+    manifest.note_tally()?;
     Ok(chosen.len() as u64)
 }
 

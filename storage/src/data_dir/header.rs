@@ -1,7 +1,7 @@
 //! FORMAT: the header file of a data directory, which says to which node and shard the directory belongs.
 //!
 //! ```text
-//! node, 224 bytes, little-endian:
+//! node, 232 bytes, little-endian:
 //!  +0  8 bytes magic "HFNODE\0\0"     +8 u16 version
 //!  +10 u8 1: the node has been in a metadata group, so an empty metadata/ is a loss; 0: not yet, or not known
 //!  +11 u8 1: the node has begun a log, so an empty wal/ is a loss; 0: not yet, or not known
@@ -14,7 +14,8 @@
 //!  +96 u32 1: incomplete, the data must be copied from a master; 2: outdated, the cluster knows a later start of this node than
 //!     these data are from; 0: complete
 //!  +100 15 × u64 the starts before this one, newest first, back to the last that the cluster is known to have recorded; 0: none
-//!  +220 u32 crc32 of bytes 0..220
+//!  +220 u64 the numbers of the files with the newest images, one for each slot, add up to at least this
+//!  +228 u32 crc32 of bytes 0..228
 //! ```
 //!
 //! The header is always replaced as a whole: written to `node.new`, synced, renamed, directory synced.
@@ -29,7 +30,7 @@ use crate::platform::files;
 
 /// Version of the directory's layout and header; a higher one is refused.
 pub const DATA_DIR_FORMAT_VERSION: u16 = 1;
-const HEADER_SIZE: usize = 224;
+const HEADER_SIZE: usize = 232;
 /// At most this many earlier starts are kept.
 const EARLIER_STARTS: usize = 15;
 
@@ -47,7 +48,8 @@ const IMAGES_FROM: Range<usize> = BOOT.end..BOOT.end + 8;
 const COVERED: Range<usize> = IMAGES_FROM.end..IMAGES_FROM.end + 8;
 const INCOMPLETE: Range<usize> = COVERED.end..COVERED.end + 4;
 const EARLIER: Range<usize> = INCOMPLETE.end..INCOMPLETE.end + 8 * EARLIER_STARTS;
-const CRC: Range<usize> = EARLIER.end..EARLIER.end + 4;
+const FILE_SUM: Range<usize> = EARLIER.end..EARLIER.end + 8;
+const CRC: Range<usize> = FILE_SUM.end..FILE_SUM.end + 4;
 const _: () = assert!(CRC.end == HEADER_SIZE);
 
 const INCOMPLETE_DATA: u32 = 1;
@@ -87,8 +89,26 @@ pub struct Identity {
     pub in_group: bool,
     /// The node has begun a log. If `wal/` is empty nevertheless, the log is lost.
     pub has_log: bool,
-    /// At least this many slots have images. If there are fewer, some are lost.
-    pub imaged: u16,
+    /// The images that there are at least.
+    pub images: ImageTally,
+}
+
+/// Sums up the newest images of all slots. A newer image is in a file with a higher number, so both figures
+/// only grow, until all images are void. An index with lower figures than the header's is stale; image files
+/// with lower figures are incomplete.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct ImageTally {
+    /// Number of slots with an image.
+    pub slots: u16,
+    /// The sum, over these slots, of the number of the file with the slot's newest image.
+    pub file_sum: u64,
+}
+
+impl ImageTally {
+    /// Whether these images are the `noted` ones, or newer.
+    pub fn reaches(self, noted: Self) -> bool {
+        self.slots >= noted.slots && self.file_sum >= noted.file_sum
+    }
 }
 
 /// The starts from which a start follows: they show the cluster that the directory is not a copy from before
@@ -220,7 +240,8 @@ fn encode_header(identity: &Identity) -> [u8; HEADER_SIZE] {
     bytes[VERSION].copy_from_slice(&DATA_DIR_FORMAT_VERSION.to_le_bytes());
     bytes[IN_GROUP] = u8::from(identity.in_group);
     bytes[HAS_LOG] = u8::from(identity.has_log);
-    bytes[IMAGED].copy_from_slice(&identity.imaged.to_le_bytes());
+    bytes[IMAGED].copy_from_slice(&identity.images.slots.to_le_bytes());
+    bytes[FILE_SUM].copy_from_slice(&identity.images.file_sum.to_le_bytes());
     bytes[NODE].copy_from_slice(&identity.node.0);
     bytes[SHARD].copy_from_slice(&identity.shard.0);
     bytes[INCARNATION].copy_from_slice(&identity.incarnation.0.to_le_bytes());
@@ -266,7 +287,10 @@ fn decode_header(path: &Path, bytes: &[u8]) -> Result<Identity, DataDirError> {
         })),
         in_group: bytes[IN_GROUP] != 0,
         has_log: bytes[HAS_LOG] != 0,
-        imaged: u16::from_le_bytes(field(bytes, IMAGED)),
+        images: ImageTally {
+            slots: u16::from_le_bytes(field(bytes, IMAGED)),
+            file_sum: u64::from_le_bytes(field(bytes, FILE_SUM)),
+        },
     })
 }
 
@@ -321,7 +345,7 @@ mod tests {
             earlier: EarlierStarts::only(Incarnation(2)),
             in_group: false,
             has_log: false,
-            imaged: 0,
+            images: ImageTally::default(),
         };
         let mut golden = b"HFNODE\0\0\x01\0\0\0\0\0\0\0".to_vec();
         golden.extend([0xaa; 20]);
@@ -329,13 +353,14 @@ mod tests {
         golden.extend([3, 0, 0, 0, 0, 0, 0, 0]);
         golden.extend([0xcc; 16]);
         golden.extend([4, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0]);
-        golden.extend([0; 14 * 8]);
+        golden.extend([0; 14 * 8 + 8]);
         golden.extend(crc32fast::hash(&golden).to_le_bytes());
         assert_eq!(encode_header(&identity).as_slice(), golden);
         assert_eq!(decode_header(Path::new("node"), &golden).unwrap(), identity);
-        let incomplete =
-            Identity { incomplete: true, in_group: true, has_log: true, imaged: 0x0102, ..identity };
+        let images = ImageTally { slots: 0x0102, file_sum: 0x0304 };
+        let incomplete = Identity { incomplete: true, in_group: true, has_log: true, images, ..identity };
         golden[10..14].copy_from_slice(&[1, 1, 2, 1]);
+        golden[220..222].copy_from_slice(&[4, 3]);
         golden[INCOMPLETE].copy_from_slice(&[1, 0, 0, 0]);
         let crc = crc32fast::hash(&golden[..CRC.start]);
         golden[CRC].copy_from_slice(&crc.to_le_bytes());

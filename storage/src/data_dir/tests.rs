@@ -150,13 +150,13 @@ fn a_changed_identity_survives() {
     let dir = tempfile::tempdir().unwrap();
     let data = DataDir::open_or_create(dir.path(), None).unwrap();
     data.reset_identity(NodeId([1; 20]), ShardId([2; 20])).unwrap();
-    data.raise_covered_lsn(Lsn(9), 1).unwrap();
+    data.raise_covered_lsn(Lsn(9), ImageTally { slots: 1, file_sum: 7 }).unwrap();
     data.set_in_group().unwrap();
     data.void_images_below(7).unwrap();
     assert_eq!(data.identity().covered_lsn, Lsn::ZERO);
     data.void_images_below(5).unwrap();
-    data.raise_covered_lsn(Lsn(3), 1).unwrap();
-    data.raise_covered_lsn(Lsn(2), 1).unwrap();
+    data.raise_covered_lsn(Lsn(3), ImageTally { slots: 1, file_sum: 7 }).unwrap();
+    data.raise_covered_lsn(Lsn(2), ImageTally { slots: 1, file_sum: 7 }).unwrap();
     let changed = data.identity();
     assert_eq!((changed.node, changed.shard, changed.images_from), (NodeId([1; 20]), ShardId([2; 20]), 7));
     drop(data);

@@ -21,9 +21,6 @@ const ROW_SIZE: usize = 2 + 7 * 8;
 const GROUP_SLOTS: u16 = 128;
 const STAMP_SIZE: usize = 1 + 3 * 8 + 4;
 
-/// Size of the largest record.
-pub(super) const RECORD_SIZE_MAX: usize = 1 + GROUP_SLOTS as usize * ROW_SIZE;
-
 /// What an image holds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum ImageOf {

@@ -1,9 +1,9 @@
 //! Replaces sled in a simulated world, where sled cannot have its thread. The same rows are in one file,
-//! which is replaced as a whole. As with sled, written data survive a power cut, and a file that cannot be
-//! read is an error.
+//! which is replaced as a whole. As with sled, a power cut may leave the newest rows, older ones, a file that
+//! cannot be read, or none.
 //!
 //! ```text
-//! rows   u32 little-endian count of entries; each: u8 tree (0 images, 1 notes)  u32 length, key  u32 length, value;
+//! rows   u32 little-endian count of entries; each: u32 length, key  u32 length, value;
 //!        then u32 crc32 of all before
 //! ```
 
@@ -16,14 +16,7 @@ use crate::platform::files;
 const FILE: &str = "rows";
 const FILE_NEW: &str = "rows.new";
 
-/// The tree to which an entry belongs.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Tree {
-    Images = 0,
-    Notes = 1,
-}
-
-type Entries = BTreeMap<(Tree, Vec<u8>), Vec<u8>>;
+type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// The open state, with all entries in memory.
 pub(super) struct Rows {
@@ -45,41 +38,39 @@ impl Rows {
         Ok(Self { path: path.to_owned(), entries })
     }
 
-    pub(super) fn of(&self, tree: Tree) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let entries = self.entries.iter().filter(move |((in_tree, _), _)| *in_tree == tree);
-        entries.map(|((_, key), value)| (key.as_slice(), value.as_slice()))
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.entries.iter().map(|(key, value)| (key.as_slice(), value.as_slice()))
     }
 
-    pub(super) fn get(&self, tree: Tree, key: &[u8]) -> Option<&[u8]> {
-        self.entries.get(&(tree, key.to_vec())).map(Vec::as_slice)
-    }
-
-    /// Changes entries (`None` removes one), all or nothing, and returns when the change is durable.
+    /// Changes entries (`None` removes one), all or nothing.
     pub(super) fn put(
         &mut self,
-        tree: Tree,
         changes: impl IntoIterator<Item = (Vec<u8>, Option<Vec<u8>>)>,
     ) -> io::Result<()> {
         for (key, value) in changes {
             match value {
-                Some(value) => drop(self.entries.insert((tree, key), value)),
-                None => drop(self.entries.remove(&(tree, key))),
+                Some(value) => drop(self.entries.insert(key, value)),
+                None => drop(self.entries.remove(&key)),
             }
         }
+        let bytes = encode(&self.entries);
+        // The last byte is one of the CRC. It decides which syncs are left out, alike in every run of a seed.
+        let chance = bytes.last().map_or(0, |byte| byte % 8);
         let new = self.path.join(FILE_NEW);
         let file = files::open_read_write(&new)?;
         file.set_len(0)?;
-        file.write_all_at(&encode(&self.entries), 0)?;
-        file.sync_all()?;
+        file.write_all_at(&bytes, 0)?;
+        if chance > 0 {
+            file.sync_all()?;
+        }
         files::rename(&new, &self.path.join(FILE))?;
-        files::sync_directory(&self.path)
+        if chance < 3 { files::sync_directory(&self.path) } else { Ok(()) }
     }
 }
 
 fn encode(entries: &Entries) -> Vec<u8> {
     let mut bytes = (entries.len() as u32).to_le_bytes().to_vec();
-    for ((tree, key), value) in entries {
-        bytes.push(*tree as u8);
+    for (key, value) in entries {
         for part in [key, value] {
             bytes.extend((part.len() as u32).to_le_bytes());
             bytes.extend(part);
@@ -96,13 +87,8 @@ fn decode(bytes: &[u8]) -> Option<Entries> {
     }
     let mut entries = Entries::new();
     for _ in 0..take_u32(&mut rest)? {
-        let tree = match rest.split_off_first()? {
-            0 => Tree::Images,
-            1 => Tree::Notes,
-            _ => return None,
-        };
         let key = take_bytes(&mut rest)?;
-        entries.insert((tree, key), take_bytes(&mut rest)?);
+        entries.insert(key, take_bytes(&mut rest)?);
     }
     rest.is_empty().then_some(entries)
 }

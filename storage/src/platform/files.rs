@@ -7,7 +7,7 @@ use std::path::Path;
 
 #[cfg(feature = "simulation")]
 use super::simulation::disk::{self, Open};
-use crate::platform::sync_file_range;
+use crate::platform::write_out;
 
 #[derive(Debug)]
 enum Backend {
@@ -118,7 +118,7 @@ impl File {
         #[cfg(test)]
         faults::check(&self.path, faults::Operation::WriteOut)?;
         match &self.backend {
-            Backend::Real(file) => match sync_file_range::begin_write_out(file, offset, length) {
+            Backend::Real(file) => match write_out::begin_write_out(file, offset, length) {
                 // The kernel is too old, or a filter of system calls forbids the call.
                 Err(error)
                     if matches!(

@@ -10,8 +10,8 @@ mod executed_command;
 pub mod simulation;
 /// Tells the simulation what a simulated node does.
 pub mod probe;
-/// Makes sled's flush durable, by replacing a function of the C library.
-pub mod sync_file_range;
+/// Begins to write to the disk before a sync.
+mod write_out;
 /// Wall clock and monotonic clock.
 pub mod clock;
 /// Files and directories.

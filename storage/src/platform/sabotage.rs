@@ -102,6 +102,8 @@ pub enum Switch {
     HeldSlotsGivenUp,
     /// A master whose workers hang is not replaced as long as it answers pings.
     HangsIgnored,
+    /// The index of the images is believed although it is older than the directory's header.
+    StaleIndexTrusted,
 }
 
 /// Whether the rule is broken on this thread.

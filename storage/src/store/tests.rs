@@ -505,6 +505,28 @@ fn outdated_data_are_kept_until_a_copy_replaces_them_and_after_that_aside() {
 }
 
 #[test]
+fn outdated_data_are_used_whole_or_not_at_all_when_the_index_is_lost() {
+    for is_file_lost in [false, true] {
+        let root = tempfile::tempdir().unwrap();
+        let store = open(root.path());
+        for key in ["one", "other"] {
+            set(&store, key, "value");
+            store.checkpoint().unwrap();
+        }
+        let (digest, directory) = (store.digest(), store.directory());
+        let (state, images) = (directory.state(), directory.images());
+        store.follow_later_start(holdfast_ids::Incarnation(directory.identity().incarnation.0 + 5)).unwrap();
+        drop(store);
+        std::fs::remove_dir_all(state).unwrap();
+        if is_file_lost {
+            std::fs::remove_file(crate::checkpoint::image_files::path_of(&images, 2)).unwrap();
+        }
+        let store = Store::open_outdated(root.path(), config()).unwrap().0;
+        assert_eq!(store.use_outdated().ok().map(|()| store.digest()), (!is_file_lost).then_some(digest));
+    }
+}
+
+#[test]
 fn a_node_whose_log_does_not_fit_its_images_can_copy_everything() {
     let root = tempfile::tempdir().unwrap();
     let store = open(root.path());

@@ -7,7 +7,7 @@ use holdfast_ids::Lsn;
 use super::data_state::DataState;
 use super::state::Store;
 use crate::checkpoint::load::{self, LoadError};
-use crate::checkpoint::manifest::Manifest;
+use crate::checkpoint::manifest::{Manifest, ManifestError};
 use crate::data_dir::DataDirError;
 use crate::log::format::view_checked_record;
 use crate::log::{AppendError, ReadError};
@@ -33,6 +33,9 @@ pub enum RebuildError {
     /// The images cannot be loaded.
     #[error(transparent)]
     Load(#[from] LoadError),
+    /// Images are lost.
+    #[error(transparent)]
+    Manifest(#[from] ManifestError),
     /// The log cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -120,6 +123,7 @@ impl Store {
         let _maintaining = self.maintaining.lock();
         let _applying = self.applying.lock();
         let _received = self.receiving.lock();
+        self.manifest().check_tally()?;
         self.rebuild()?;
         self.directory.accept_outdated()?;
         self.state.change(DataState::Damaged, DataState::Complete);

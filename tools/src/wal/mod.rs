@@ -235,7 +235,7 @@ mod tests {
         };
         flip(10);
         assert!(verify().contains("damage") && !verify().contains("nothing is lost"), "{}", verify());
-        data.raise_covered_lsn(lsns[100], 0).unwrap();
+        data.raise_covered_lsn(lsns[100], Default::default()).unwrap();
         assert!(verify().contains("nothing is lost"), "{}", verify());
         flip(150);
         let needed = format!("LSN {}", lsns[150]);

@@ -77,6 +77,9 @@ pub struct Losses {
     /// Slots that are empty afterwards. With [`RecordsAfterGap::Apply`] they have only what was written since
     /// their last image.
     pub images: BTreeMap<SlotId, LostImage>,
+    /// Why further slots may be empty or older afterwards: image files are lost, and so is the index that
+    /// said which slots they held.
+    pub unknown_images: Option<String>,
     /// Slots with records that were left out.
     pub slots: BTreeMap<SlotId, SlotWithGap>,
     /// Slots whose records were applied although earlier ones are missing.
@@ -92,8 +95,13 @@ pub struct Losses {
 impl Losses {
     /// Whether the node can go on with everything that it had.
     pub fn lose_nothing(&self) -> bool {
-        let Self { places, images, slots, doubtful, is_interrupted, .. } = self;
-        places.is_empty() && images.is_empty() && slots.is_empty() && doubtful.is_empty() && !is_interrupted
+        let Self { places, images, unknown_images, slots, doubtful, is_interrupted, .. } = self;
+        places.is_empty()
+            && images.is_empty()
+            && unknown_images.is_none()
+            && slots.is_empty()
+            && doubtful.is_empty()
+            && !is_interrupted
     }
 }
 

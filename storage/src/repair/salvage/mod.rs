@@ -159,7 +159,8 @@ impl Salvage {
             return Ok(Self { directory, manifest, slots, beginning, epoch, losses });
         }
         // Damage below this LSN costs nothing, unless an image is damaged.
-        let spared = if damaged_images.is_empty() { covered } else { Lsn::ZERO };
+        let unknown_images = manifest.check_tally().err().map(|error| error.to_string());
+        let spared = if damaged_images.is_empty() && unknown_images.is_none() { covered } else { Lsn::ZERO };
         let mut replay = SalvageReplay::new(&slots, spared, later);
         if let Some(first) = segments.first()
             && first.header.first_lsn > covered
@@ -201,6 +202,7 @@ impl Salvage {
             _ => {}
         }
         let mut losses = replay.finish();
+        losses.unknown_images = unknown_images;
         losses.harmless.extend(damaged_headers);
         for (slot, (row, what)) in damaged_images {
             let is_whole =

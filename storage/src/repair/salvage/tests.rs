@@ -317,6 +317,24 @@ fn a_lost_header_a_missing_segment_and_a_lost_log_are_reported() {
 }
 
 #[test]
+fn images_that_are_lost_with_their_index_are_reported() {
+    let temp = tempfile::tempdir().unwrap();
+    let store = Store::open(temp.path(), config()).unwrap().0;
+    write(&store, "a");
+    store.checkpoint().unwrap();
+    set(&store, "key:7", "b");
+    store.checkpoint().unwrap();
+    drop(store);
+    fs::remove_dir_all(temp.path().join("state")).unwrap();
+    fs::remove_file(crate::checkpoint::image_files::path_of(&temp.path().join("images"), 2)).unwrap();
+    assert_eq!(open(temp.path()).unwrap_err().damage(), Some(crate::store::Damage::Images));
+    let salvage = Salvage::examine(temp.path(), 1, RecordsAfterGap::LeaveOut).unwrap();
+    assert!(salvage.losses().unknown_images.is_some() && !salvage.losses().lose_nothing());
+    salvage.accept().unwrap();
+    assert_eq!(value(&open(temp.path()).unwrap(), "key:150"), Some(b'a'));
+}
+
+#[test]
 fn a_damaged_image_loses_nothing_while_the_log_has_all_of_the_slot() {
     for keeps_log in [true, false] {
         let temp = tempfile::tempdir().unwrap();
