@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use holdfast_ids::SlotId;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
+use holdfast_storage::mutations_of;
 use holdfast_storage::slots::ChangeObserver;
 use parking_lot::Mutex;
 
@@ -336,6 +337,7 @@ impl ChangeObserver for Tracking {
             | Mutation::FieldsExpired { .. } => 0,
             _ => ACTOR.get().0,
         };
+        #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
         match mutation {
             Mutation::FlushSlot | Mutation::SwapDatabases { .. } => self.changed_all(Some(slot)),
             Mutation::Rename { from, to } => {
@@ -343,8 +345,9 @@ impl ChangeObserver for Tracking {
                 self.changed_key(to, actor);
             }
             Mutation::Copy { to, .. } => self.changed_key(to, actor),
-            other => {
-                if let Some(key) = other.key() {
+            Mutation::Database { .. } => {}
+            mutations_of!(Replacing, Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream) => {
+                if let Some(key) = mutation.key() {
                     self.changed_key(key, actor);
                 }
             }

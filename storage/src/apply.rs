@@ -1,8 +1,14 @@
-//! Applies mutations to a keyspace. Commands, replay and replicas all change data here. There are three
-//! exceptions, which save time: `Keyspace::detach` empties a database, `SwapDatabases` exchanges two, and a
-//! value that is renamed into another slot moves by reference. Applying is deterministic: the same mutation
+//! Applies mutations to a keyspace. Commands, replay and replicas all change data here, with three
+//! exceptions:
+//! * the slot applies `SwapDatabases`, because it concerns two keyspaces;
+//! * `Keyspace::detach` takes a value away just before a mutation replaces it, for a copy of the slot;
+//! * a value that is renamed into another slot or database moves by reference (`LockedSlots::move_value`).
+//!
+//! Loading an image fills a keyspace without mutations. Applying is deterministic: the same mutation
 //! on the same contents gives the same contents, whatever their encoding in memory. A mutation that
 //! contradicts the state is an error and changes nothing.
+
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 /// What applying a mutation results in.
 mod outcome;
@@ -11,6 +17,7 @@ mod stream;
 
 use crate::keyspace::{Keyspace, expiry_as_logged};
 use crate::mutation::{Bin, Expiry, ListEnd, Mutation};
+use crate::mutations_of;
 use crate::types::entry::{HeaderValue, STRING_MAX};
 use crate::types::sorted_set::Added;
 use crate::types::value_format;
@@ -84,12 +91,7 @@ pub fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, Ap
             })?;
             Ok(applied.unwrap_or_default())
         }
-        Mutation::ListPush { .. }
-        | Mutation::ListPop { .. }
-        | Mutation::ListSet { .. }
-        | Mutation::ListInsert { .. }
-        | Mutation::ListRemove { .. }
-        | Mutation::ListTrim { .. } => apply_to_list(keys, mutation),
+        mutations_of!(List) => apply_to_list(keys, mutation),
         Mutation::SetAdd { key, members } => set_add(keys, key, members),
         Mutation::SetRemove { key, members } => set_remove(keys, key, members),
         Mutation::SortedSetAdd { key, entries } => sorted_set_add(keys, key, entries),
@@ -99,17 +101,7 @@ pub fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, Ap
             keys.load(key, value, expires_at_ms, true)?;
             Ok(Applied::ONE)
         }
-        Mutation::StreamAdd { .. }
-        | Mutation::StreamDelete { .. }
-        | Mutation::StreamTrim { .. }
-        | Mutation::StreamSet { .. }
-        | Mutation::GroupSet { .. }
-        | Mutation::GroupDelete { .. }
-        | Mutation::ConsumerSet { .. }
-        | Mutation::ConsumerDelete { .. }
-        | Mutation::Deliver { .. }
-        | Mutation::Claim { .. }
-        | Mutation::Acknowledge { .. } => stream::apply(keys, mutation),
+        mutations_of!(Stream) => stream::apply(keys, mutation),
         // The slot applies these: they concern whole databases, not the keys of one.
         Mutation::Database { .. } | Mutation::SwapDatabases { .. } => Ok(Applied::NOTHING),
     }
@@ -122,10 +114,12 @@ pub fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, Ap
 pub(crate) fn check_replacement(keys: &Keyspace, mutation: &Mutation<'_>) -> Result<(), ApplyError> {
     match mutation {
         Mutation::SetString { value, .. } => check_string(value),
-        Mutation::Rename { from, .. } if keys.peek(from, 0).is_none() => Err(ApplyError::Missing("Rename")),
-        Mutation::Copy { from, .. } if keys.peek(from, 0).is_none() => Err(ApplyError::Missing("Copy")),
+        Mutation::Rename { from, .. } | Mutation::Copy { from, .. } => {
+            keys.peek(from, 0).map(drop).ok_or(ApplyError::Missing(mutation.name()))
+        }
         Mutation::Restore { value, .. } => Ok(value_format::decode(value).map(drop)?),
-        _ => Ok(()),
+        Mutation::SetInteger { .. } | Mutation::Delete { .. } => Ok(()),
+        mutations_of!(Expiry, MoreItems, Databases, String, Hash, List, Set, SortedSet, Stream) => Ok(()),
     }
 }
 
@@ -192,7 +186,10 @@ fn fits(mutation: &Mutation<'_>, length: u64) -> bool {
         Mutation::ListTrim { start, length: kept, .. } => {
             start.checked_add(*kept).is_some_and(|end| end <= length)
         }
-        _ => true,
+        Mutation::ListPush { .. } => true,
+        mutations_of!(
+            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, Set, SortedSet, Stream
+        ) => false,
     }
 }
 
@@ -224,7 +221,9 @@ fn change_list(list: &mut List, mutation: &Mutation<'_>) -> Applied {
             list.pop(ListEnd::Left, *start as usize);
             tail + *start as usize
         }
-        _ => unreachable!("only list mutations come here"),
+        mutations_of!(
+            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, Set, SortedSet, Stream
+        ) => unreachable!("only list mutations come here"),
     };
     Applied { changed, added: 0 }
 }

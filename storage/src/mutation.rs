@@ -23,6 +23,8 @@ mod msgpack;
 mod fields;
 /// The mutations of one record.
 mod body;
+/// Groups of mutations, for matches without a wildcard.
+mod groups;
 
 use holdfast_ids::DatabaseId;
 use serde::de::SeqAccess;

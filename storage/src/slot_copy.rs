@@ -14,6 +14,8 @@
 //! This module locks nothing. The slot owns its copies and calls them under its own lock. The modules are
 //! listed in layer order, lowest first.
 
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+
 /// Copies a long string.
 mod text;
 /// Copies a hash or a set.
@@ -35,6 +37,7 @@ use holdfast_ids::DatabaseId;
 use crate::apply::{ApplyError, check_replacement};
 use crate::keyspace::Keyspace;
 use crate::mutation::Mutation;
+use crate::mutations_of;
 use crate::types::entry::HeaderValue;
 use crate::types::key_hash::scan_position_of_key;
 use crate::types::table::Keyed;
@@ -194,12 +197,13 @@ fn save_before(
         | Mutation::SetInteger { key, .. }
         | Mutation::Restore { key, .. }
         | Mutation::Delete { key, .. } => replaced(copies, keys, key, mutation)?,
-        other => {
-            let Some(key) = other.key() else { return Ok(false) };
+        Mutation::Database { .. } | Mutation::SwapDatabases { .. } => return Ok(false),
+        mutations_of!(Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream) => {
+            let Some(key) = mutation.key() else { return Ok(false) };
             for copy in copies {
                 if let Some(large) = copy.save_or_find_large(keys, key) {
                     match keys.entry_and_size(key) {
-                        Some((entry, _)) => large.save_before(entry.value(), other),
+                        Some((entry, _)) => large.save_before(entry.value(), mutation),
                         // The mutations before removed the collection element by element, and all elements
                         // were copied then. This mutation creates a new value.
                         None => large.location = ValueLocation::Taken(None),

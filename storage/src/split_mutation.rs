@@ -4,6 +4,7 @@
 //! [`crate::log::ELEMENT_BYTES_MAX`]).
 
 use crate::mutation::{Bin, Expiry, ListEnd, Mutation, SmallList};
+use crate::mutations_of;
 use crate::types::value_format::{self, Item};
 
 /// The most bytes that a record needs for an element besides its contents, or for a mutation besides its key
@@ -17,6 +18,7 @@ type Each<'e> = &'e mut dyn FnMut(&Mutation<'_>);
 /// `bytes_max` bytes of a record. It may take more when it has a single element, or when the key is long:
 /// every part repeats the key, so each may carry as many bytes of the value as the key has. Otherwise a key
 /// nearly as long as a record would be logged again for every few bytes.
+#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 pub(crate) fn split_mutation(mutation: &Mutation<'_>, bytes_max: usize, each: Each<'_>) {
     let Some(key) = mutation.key() else { return each(mutation) };
     let part_bytes = bytes_max.saturating_sub(key.len() + OVERHEAD).max(key.len()).max(1);
@@ -105,7 +107,28 @@ pub(crate) fn split_mutation(mutation: &Mutation<'_>, bytes_max: usize, each: Ea
                 each(&Mutation::ListRemove { key: borrowed(key), indexes: indexes.to_vec() });
             }
         }
-        _ => each(mutation),
+        // These are short, or hold a single element, an entry of a stream, or a part that was divided before.
+        Mutation::SetInteger { .. }
+        | Mutation::SpliceString { .. }
+        | Mutation::Delete { .. }
+        | Mutation::ExpireAt { .. }
+        | Mutation::Persist { .. }
+        | Mutation::Rename { .. }
+        | Mutation::Copy { .. }
+        | Mutation::RestoreMore { .. }
+        | Mutation::ListPop { .. }
+        | Mutation::ListSet { .. }
+        | Mutation::ListInsert { .. }
+        | Mutation::ListTrim { .. }
+        | Mutation::StreamAdd { .. }
+        | Mutation::StreamTrim { .. }
+        | Mutation::StreamSet { .. }
+        | Mutation::GroupSet { .. }
+        | Mutation::GroupDelete { .. }
+        | Mutation::ConsumerSet { .. }
+        | Mutation::ConsumerDelete { .. }
+        | Mutation::Deliver { .. }
+        | mutations_of!(Databases) => each(mutation),
     }
 }
 

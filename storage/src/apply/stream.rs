@@ -3,6 +3,7 @@
 use super::{Applied, ApplyError};
 use crate::keyspace::Keyspace;
 use crate::mutation::Mutation;
+use crate::mutations_of;
 use crate::types::Stream;
 use crate::types::entry::HeaderValue;
 use crate::types::stream::StreamId;
@@ -63,7 +64,9 @@ pub(super) fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Appl
         Mutation::Acknowledge { key, group, ids } => change(keys, key, false, |stream| {
             stream.acknowledge(group, ids).map(all).ok_or(ApplyError::Missing("Acknowledge"))
         }),
-        _ => unreachable!("only mutations of streams come here"),
+        mutations_of!(
+            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, List, Set, SortedSet
+        ) => unreachable!("only mutations of streams come here"),
     }
 }
 

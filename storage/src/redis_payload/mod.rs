@@ -31,6 +31,8 @@
 //! A value is written in the oldest form that can express it, so that older versions of Redis can read it,
 //! too.
 
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+
 /// FORMAT: the kinds of payloads.
 mod kinds;
 /// FORMAT: a CRC of 64 bits.

@@ -79,37 +79,50 @@ impl LargeValueCopy {
             ValueLocation::Taken(value) => value.as_deref().map(HeaderValue::as_ref),
         };
         let part = &mut self.part;
-        match (&mut self.walk, value) {
-            (Walk::Text(walk), Some(ValueRef::String(text))) => {
+        // Without a value of the walk's type, the value was removed element by element, and each element was
+        // saved before.
+        match &mut self.walk {
+            Walk::Text(walk) => {
+                let Some(ValueRef::String(text)) = value else { return true };
                 walk.step(text.bytes(&mut itoa::Buffer::new()), budget, part)
             }
-            (Walk::Table(walk), Some(value)) => walk.step(value, budget, part),
-            (Walk::Sorted(walk), Some(ValueRef::SortedSet(set))) => walk.step(set, budget, part),
-            (Walk::List(walk), list) => {
-                let list = if let Some(ValueRef::List(list)) = list { Some(list) } else { None };
+            Walk::Table(walk) => value.is_none_or(|value| walk.step(value, budget, part)),
+            Walk::Sorted(walk) => {
+                let Some(ValueRef::SortedSet(set)) = value else { return true };
+                walk.step(set, budget, part)
+            }
+            Walk::List(walk) => {
+                let list = if let Some(ValueRef::List(list)) = value { Some(list) } else { None };
                 walk.step(list, budget, part)
             }
-            (Walk::Stream(walk), stream) => {
-                let stream = if let Some(ValueRef::Stream(stream)) = stream { Some(stream) } else { None };
+            Walk::Stream(walk) => {
+                let stream = if let Some(ValueRef::Stream(stream)) = value { Some(stream) } else { None };
                 walk.step(stream, budget, part)
             }
-            // The value was removed element by element, and each element was saved before.
-            _ => true,
         }
     }
 
-    /// Saves what the mutation is about to change in the value.
+    /// Saves what the mutation is about to change in the value. Each walk names all mutations of its type.
     pub(super) fn save_before(&mut self, value: ValueRef<'_>, mutation: &Mutation<'_>) {
         let part = &mut self.part;
-        match (&mut self.walk, value, mutation) {
-            (Walk::Text(walk), ValueRef::String(text), Mutation::SpliceString { offset, bytes, .. }) => {
-                walk.save_before(text.bytes(&mut itoa::Buffer::new()), *offset as usize, bytes.len());
+        match &mut self.walk {
+            Walk::Text(walk) => {
+                let ValueRef::String(text) = value else { return };
+                walk.save_before(text.bytes(&mut itoa::Buffer::new()), mutation);
             }
-            (Walk::Table(walk), value, mutation) => walk.save_before(value, mutation, part),
-            (Walk::Sorted(walk), ValueRef::SortedSet(set), mutation) => walk.save_before(set, mutation, part),
-            (Walk::List(walk), ValueRef::List(list), mutation) => walk.save_before(list, mutation, part),
-            (Walk::Stream(walk), ValueRef::Stream(stream), mutation) => walk.save_before(stream, mutation),
-            _ => {}
+            Walk::Table(walk) => walk.save_before(value, mutation, part),
+            Walk::Sorted(walk) => {
+                let ValueRef::SortedSet(set) = value else { return };
+                walk.save_before(set, mutation, part);
+            }
+            Walk::List(walk) => {
+                let ValueRef::List(list) = value else { return };
+                walk.save_before(list, mutation, part);
+            }
+            Walk::Stream(walk) => {
+                let ValueRef::Stream(stream) = value else { return };
+                walk.save_before(stream, mutation);
+            }
         }
     }
 }

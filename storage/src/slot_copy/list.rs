@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::mutation::{ListEnd, Mutation};
+use crate::mutations_of;
 use crate::types::List;
 use crate::types::value_format::PartWriter;
 
@@ -73,7 +74,9 @@ impl ListWalk {
             Mutation::ListSet { index, .. } => self.set(list, *index as usize),
             Mutation::ListInsert { index, .. } => self.inserted(list, *index as usize, part),
             Mutation::ListRemove { indexes, .. } => self.removed(list, indexes, part),
-            _ => {}
+            // They append, behind the end of the copy.
+            Mutation::ListPush { end: ListEnd::Right, .. } | Mutation::RestoreMore { .. } => {}
+            mutations_of!(Replacing, Expiry, TwoKeys, Databases, String, Hash, Set, SortedSet, Stream) => {}
         }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use crate::mutation::Mutation;
+use crate::mutations_of;
 use crate::types::SortedSet;
 use crate::types::value_format::{self, PartWriter};
 
@@ -40,8 +41,10 @@ impl SortedSetWalk {
     }
 
     pub(super) fn save_before(&mut self, set: &SortedSet, mutation: &Mutation<'_>, part: &mut PartWriter) {
+        if self.is_done {
+            return;
+        }
         match mutation {
-            _ if self.is_done => {}
             Mutation::SortedSetAdd { entries, .. } => {
                 entries.iter().for_each(|(_, member)| self.save(set, member, part));
             }
@@ -52,7 +55,7 @@ impl SortedSetWalk {
             Mutation::RestoreMore { value, .. } => {
                 value_format::each_name(value, |member| self.save(set, member, part));
             }
-            _ => {}
+            mutations_of!(Replacing, Expiry, TwoKeys, Databases, String, Hash, List, Set, Stream) => {}
         }
     }
 

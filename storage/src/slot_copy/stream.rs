@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::mutation::Mutation;
+use crate::mutations_of;
 use crate::types::stream::items::GroupItems;
 use crate::types::stream::{Group, Node, Stream, StreamId};
 use crate::types::value_format::PartWriter;
@@ -62,7 +63,7 @@ impl StreamWalk {
         false
     }
 
-    fn keep(&mut self, (base, node): (StreamId, &Arc<Node>)) {
+    fn keep(&mut self, base: StreamId, node: &Arc<Node>) {
         if !self.only_kept && self.after.is_none_or(|after| base > after) {
             self.kept.entry(base).or_insert_with(|| node.clone());
         }
@@ -72,17 +73,29 @@ impl StreamWalk {
         let entries = stream.entries();
         match mutation {
             Mutation::StreamDelete { ids, .. } => {
-                ids.iter().filter_map(|id| entries.node_of(*id)).for_each(|node| self.keep(node));
+                ids.iter()
+                    .filter_map(|id| entries.node_of(*id))
+                    .for_each(|(base, node)| self.keep(base, node));
             }
             Mutation::StreamTrim { count, .. } => {
-                entries.first_nodes(*count as usize).for_each(|node| self.keep(node));
+                entries.first_nodes(*count as usize).for_each(|(base, node)| self.keep(base, node));
             }
             // After this mutation, the stream may assign IDs again that it had assigned before.
             Mutation::StreamSet { .. } => {
-                entries.nodes_after(self.after).for_each(|node| self.keep(node));
+                entries.nodes_after(self.after).for_each(|(base, node)| self.keep(base, node));
                 self.only_kept = true;
             }
-            _ => {}
+            // They add entries behind the end of the copy.
+            Mutation::StreamAdd { .. } | Mutation::RestoreMore { .. } => {}
+            // The groups were cloned when the copy began.
+            Mutation::GroupSet { .. }
+            | Mutation::GroupDelete { .. }
+            | Mutation::ConsumerSet { .. }
+            | Mutation::ConsumerDelete { .. }
+            | Mutation::Deliver { .. }
+            | Mutation::Claim { .. }
+            | Mutation::Acknowledge { .. } => {}
+            mutations_of!(Replacing, Expiry, TwoKeys, Databases, String, Hash, List, Set, SortedSet) => {}
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use crate::mutation::Mutation;
+use crate::mutations_of;
 use crate::types::ValueRef;
 use crate::types::key_hash::scan_position_of_key;
 use crate::types::value_format::{self, PartWriter};
@@ -41,7 +42,7 @@ impl TableWalk {
                         part.item(&[member]);
                     }
                 }),
-                _ => 0,
+                ValueRef::String(_) | ValueRef::List(_) | ValueRef::SortedSet(_) | ValueRef::Stream(_) => 0,
             };
             self.next = (after != 0).then_some(after);
         }
@@ -67,7 +68,7 @@ impl TableWalk {
             | Mutation::SetRemove { members: elements, .. } => elements.iter().for_each(|it| save(it)),
             // A large value arrives in parts, and the copy began between two of them.
             Mutation::RestoreMore { value: more, .. } => value_format::each_name(more, save),
-            _ => {}
+            mutations_of!(Replacing, Expiry, TwoKeys, Databases, String, List, SortedSet, Stream) => {}
         }
     }
 
@@ -84,7 +85,8 @@ impl TableWalk {
                 }
             }
             ValueRef::Set(set) if set.contains(element) => part.item(&[element]),
-            _ => {}
+            ValueRef::Set(_) => {}
+            ValueRef::String(_) | ValueRef::List(_) | ValueRef::SortedSet(_) | ValueRef::Stream(_) => {}
         }
     }
 }

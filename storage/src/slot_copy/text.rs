@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::mutation::Mutation;
+use crate::mutations_of;
 use crate::types::value_format::PartWriter;
 
 pub(super) struct TextWalk {
@@ -36,9 +38,18 @@ impl TextWalk {
         self.at == self.end
     }
 
+    pub(super) fn save_before(&mut self, text: &[u8], mutation: &Mutation<'_>) {
+        match mutation {
+            Mutation::SpliceString { offset, bytes, .. } => self.save(text, *offset as usize, bytes.len()),
+            // It appends, behind the end of the copy.
+            Mutation::RestoreMore { .. } => {}
+            mutations_of!(Replacing, Expiry, TwoKeys, Databases, Hash, List, Set, SortedSet, Stream) => {}
+        }
+    }
+
     /// Saves the blocks that are about to be overwritten. Each block is saved once, however often it is
     /// overwritten.
-    pub(super) fn save_before(&mut self, text: &[u8], offset: usize, length: usize) {
+    fn save(&mut self, text: &[u8], offset: usize, length: usize) {
         let (from, to) = (offset.max(self.at), offset.saturating_add(length).min(self.end));
         if from >= to {
             return;

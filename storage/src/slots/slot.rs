@@ -11,6 +11,7 @@ use crate::apply::{Applied, ApplyError, apply};
 use crate::keyspace::{Keyspace, expiry_as_logged};
 use crate::log::{RecordHeader, RecordView};
 use crate::mutation::{DecodeError, Mutation, decode_body};
+use crate::mutations_of;
 use crate::platform::sabotage::{self, Switch};
 use crate::slot_copy::{CopyNumber, EmitOfSlot, SlotCopies, Stepped};
 use crate::slot_moves::{self, MoveNote};
@@ -536,6 +537,7 @@ fn apply_watched(
     Ok(applied)
 }
 
+#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 fn touch(watchers: &mut Watchers, mutation: &Mutation<'_>) {
     match mutation {
         Mutation::Rename { from, to } => {
@@ -551,11 +553,17 @@ fn touch(watchers: &mut Watchers, mutation: &Mutation<'_>) {
         | Mutation::Deliver { key, .. }
         | Mutation::Claim { key, .. }
         | Mutation::Acknowledge { key, .. } => watchers.touch_for_blocked(key),
-        other => {
-            if let Some(key) = other.key() {
+        Mutation::StreamAdd { .. }
+        | Mutation::StreamDelete { .. }
+        | Mutation::StreamTrim { .. }
+        | Mutation::StreamSet { .. }
+        | mutations_of!(Replacing, Expiry, MoreItems, String, Hash, List, Set, SortedSet) => {
+            if let Some(key) = mutation.key() {
                 watchers.touch(key);
             }
         }
+        // Their keys were touched before the change.
+        Mutation::FlushSlot | Mutation::SwapDatabases { .. } | Mutation::Database { .. } => {}
     }
 }
 

@@ -18,6 +18,8 @@
 //! twice, and no score is NaN. A large value need not be in memory as bytes: [`encode_chunks`] writes it
 //! piece by piece, and [`Decoder`] reads pieces that are cut anywhere.
 
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+
 use super::entry::STRING_MAX;
 use super::list::ListEnd;
 use super::sorted_set::Added;
@@ -28,13 +30,38 @@ use super::{Hash, List, Set, SortedSet, Value, ValueRef};
 /// Newest version of the format. A value with a higher one is refused.
 pub const VALUE_FORMAT_VERSION: u8 = 2;
 
-const STRING: u8 = 0;
-const HASH: u8 = 1;
-const LIST: u8 = 2;
-const SET: u8 = 3;
-const SORTED_SET: u8 = 4;
-const STREAM: u8 = 5;
-const EXPIRING_HASH: u8 = 6;
+/// Defines [`Kind`], so that every type that is written can be read.
+macro_rules! kinds {
+    (enum Kind { $($name:ident = $number:literal,)* }) => {
+        /// The type of a value, as its second byte names it.
+        #[derive(Clone, Copy, PartialEq, Eq)]
+        enum Kind {
+            $($name = $number,)*
+        }
+
+        impl Kind {
+            fn of_byte(byte: u8) -> Option<Self> {
+                match byte {
+                    $($number => Some(Self::$name),)*
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    enum Kind {
+        String = 0,
+        Hash = 1,
+        List = 2,
+        Set = 3,
+        SortedSet = 4,
+        Stream = 5,
+        ExpiringHash = 6,
+    }
+}
+
 const HEADER_SIZE: usize = 2;
 const COUNT_SIZE: usize = 8;
 const LENGTH_SIZE: usize = 4;
@@ -61,23 +88,27 @@ pub enum ValueFault {
     Contents(usize),
 }
 
-/// The version of all types that version 1 knows.
-const FIRST_VERSION: u8 = 1;
-
 /// The first version that knows the type. Values of the type are written with it.
-fn version_of(kind: u8) -> u8 {
-    if matches!(kind, STREAM | EXPIRING_HASH) { 2 } else { FIRST_VERSION }
+fn version_of(kind: Kind) -> u8 {
+    match kind {
+        Kind::String | Kind::Hash | Kind::List | Kind::Set | Kind::SortedSet => 1,
+        Kind::Stream | Kind::ExpiringHash => 2,
+    }
 }
 
-fn kind_of(value: ValueRef<'_>) -> u8 {
+fn header_of(kind: Kind) -> [u8; HEADER_SIZE] {
+    [version_of(kind), kind as u8]
+}
+
+fn kind_of(value: ValueRef<'_>) -> Kind {
     match value {
-        ValueRef::String(_) => STRING,
-        ValueRef::Hash(hash) if hash.volatile_len() > 0 => EXPIRING_HASH,
-        ValueRef::Hash(_) => HASH,
-        ValueRef::List(_) => LIST,
-        ValueRef::Set(_) => SET,
-        ValueRef::SortedSet(_) => SORTED_SET,
-        ValueRef::Stream(_) => STREAM,
+        ValueRef::String(_) => Kind::String,
+        ValueRef::Hash(hash) if hash.volatile_len() > 0 => Kind::ExpiringHash,
+        ValueRef::Hash(_) => Kind::Hash,
+        ValueRef::List(_) => Kind::List,
+        ValueRef::Set(_) => Kind::Set,
+        ValueRef::SortedSet(_) => Kind::SortedSet,
+        ValueRef::Stream(_) => Kind::Stream,
     }
 }
 
@@ -101,8 +132,8 @@ impl Writer<'_> {
         }
     }
 
-    fn begin(&mut self, kind: u8, count: usize) {
-        self.put(&[version_of(kind), kind]);
+    fn begin(&mut self, kind: Kind, count: usize) {
+        self.put(&header_of(kind));
         self.put(&(count as u64).to_le_bytes());
     }
 
@@ -115,36 +146,36 @@ impl Writer<'_> {
         let kind = kind_of(value);
         match value {
             ValueRef::String(string) => {
-                self.put(&[version_of(STRING), STRING]);
+                self.put(&header_of(Kind::String));
                 self.put(string.bytes(&mut itoa::Buffer::new()));
             }
             ValueRef::Hash(hash) => {
                 self.begin(kind, hash.len());
                 for (field, value) in hash.iter() {
                     self.item(field);
-                    if kind == EXPIRING_HASH {
+                    if kind == Kind::ExpiringHash {
                         self.put(&hash.expiry_ms(field).unwrap_or_default().to_le_bytes());
                     }
                     self.item(value);
                 }
             }
             ValueRef::List(list) => {
-                self.begin(LIST, list.len());
+                self.begin(Kind::List, list.len());
                 list.iter().for_each(|element| self.item(element));
             }
             ValueRef::Set(set) => {
-                self.begin(SET, set.len());
+                self.begin(Kind::Set, set.len());
                 set.iter().for_each(|member| self.item(&member));
             }
             ValueRef::SortedSet(set) => {
-                self.begin(SORTED_SET, set.len());
+                self.begin(Kind::SortedSet, set.len());
                 for (member, score) in set.iter_from(0) {
                     self.put(&score.to_le_bytes());
                     self.item(member);
                 }
             }
             ValueRef::Stream(stream) => {
-                self.begin(STREAM, stream.item_count());
+                self.begin(Kind::Stream, stream.item_count());
                 stream.items(|item| self.item(item));
             }
         }
@@ -173,7 +204,7 @@ pub fn encode_chunks(value: ValueRef<'_>, chunk: usize, mut emit: impl FnMut(&[u
 
 /// Splits a large value into several, each with some of its items. [`append_part`] puts them together again.
 pub(crate) struct PartWriter {
-    kind: u8,
+    kind: Kind,
     count: u64,
     items: Vec<u8>,
 }
@@ -187,7 +218,7 @@ impl PartWriter {
     /// Adds a field of this hash with its value. Adds its expiry, too, when the parts are of a hash with
     /// fields that expire.
     pub(crate) fn field(&mut self, hash: &Hash, field: &[u8], value: &[u8]) {
-        if self.kind == HASH {
+        if self.kind == Kind::Hash {
             return self.item(&[field, value]);
         }
         self.item(&[field]);
@@ -234,8 +265,8 @@ impl PartWriter {
             return None;
         }
         let mut bytes = Vec::with_capacity(HEADER_SIZE + COUNT_SIZE + self.items.len());
-        bytes.extend_from_slice(&[version_of(self.kind), self.kind]);
-        if self.kind != STRING {
+        bytes.extend_from_slice(&header_of(self.kind));
+        if self.kind != Kind::String {
             bytes.extend_from_slice(&count.to_le_bytes());
         }
         bytes.append(&mut self.items);
@@ -251,29 +282,21 @@ impl PartWriter {
 pub(crate) fn append_part(value: Value, part: &[u8]) -> Result<Value, ValueFault> {
     let mut reader = Reader { bytes: part, at: 0 };
     let begun = begin(&mut reader)?;
-    let kind = begun.as_ref().map_or(STRING, |begun| begun.kind);
-    let begun = begun.map(|begun| (begun.value, begun.left));
-    let value = match value {
-        Value::Int(number) => Value::Bytes(itoa::Buffer::new().format(number).as_bytes().to_vec()),
-        value => value,
-    };
-    let value = match (value, begun) {
-        (Value::Bytes(mut text), Some((Value::Bytes(_), _))) => {
-            let more = &part[reader.at..];
-            if text.len() + more.len() > STRING_MAX {
-                return Err(ValueFault::Contents(part.len()));
-            }
-            text.extend_from_slice(more);
-            return Ok(Value::Bytes(text));
+    let begun = begun.filter(|begun| begun.value.as_ref().type_name() == value.as_ref().type_name());
+    let Begun { kind, left, .. } = begun.ok_or(ValueFault::Contents(HEADER_SIZE))?;
+    let append_text = |mut text: Vec<u8>| {
+        let more = &part[reader.at..];
+        if text.len() + more.len() > STRING_MAX {
+            return Err(ValueFault::Contents(part.len()));
         }
-        (value @ Value::Hash(_), Some((Value::Hash(_), count)))
-        | (value @ Value::List(_), Some((Value::List(_), count)))
-        | (value @ Value::Set(_), Some((Value::Set(_), count)))
-        | (value @ Value::SortedSet(_), Some((Value::SortedSet(_), count)))
-        | (value @ Value::Stream(_), Some((Value::Stream(_), count))) => (value, count),
-        _ => return Err(ValueFault::Contents(HEADER_SIZE)),
+        text.extend_from_slice(more);
+        Ok(Value::Bytes(text))
     };
-    let (value, left) = value;
+    match value {
+        Value::Int(number) => return append_text(itoa::Buffer::new().format(number).as_bytes().to_vec()),
+        Value::Bytes(text) => return append_text(text),
+        Value::Hash(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => {}
+    }
     let mut decoder = Decoder { begun: Some(Begun { kind, value, left }), ..Decoder::default() };
     decoder.push(&part[reader.at..])?;
     decoder.finish()
@@ -281,10 +304,7 @@ pub(crate) fn append_part(value: Value, part: &[u8]) -> Result<Value, ValueFault
 
 /// The string's contents when these bytes are the value of a string, otherwise `None`.
 pub(crate) fn as_string(bytes: &[u8]) -> Option<&[u8]> {
-    match bytes {
-        [FIRST_VERSION, STRING, text @ ..] if text.len() <= STRING_MAX => Some(text),
-        _ => None,
-    }
+    bytes.strip_prefix(&header_of(Kind::String)).filter(|text| text.len() <= STRING_MAX)
 }
 
 /// One item of a collection's bytes.
@@ -319,18 +339,18 @@ impl<'a> Item<'a> {
 /// when the bytes are not a value.
 pub(crate) fn items(value: &[u8]) -> Option<Vec<Item<'_>>> {
     let mut reader = Reader { bytes: value, at: 0 };
-    let [_version, kind] = reader.array()?;
+    let kind = reader.kind()?;
     let count = u64::from_le_bytes(reader.array()?);
     // No memory is reserved for `count` items, because the number may be wrong. Each item that is
     // read takes some of the bytes.
     let mut items = Vec::new();
     for _ in 0..count {
         items.push(match kind {
-            HASH => Item::Field(reader.item()?, reader.item()?),
-            LIST => Item::Element(reader.item()?),
-            SET => Item::Member(reader.item()?),
-            SORTED_SET => Item::Scored(f64::from_le_bytes(reader.array()?), reader.item()?),
-            _ => return None,
+            Kind::Hash => Item::Field(reader.item()?, reader.item()?),
+            Kind::List => Item::Element(reader.item()?),
+            Kind::Set => Item::Member(reader.item()?),
+            Kind::SortedSet => Item::Scored(f64::from_le_bytes(reader.array()?), reader.item()?),
+            Kind::String | Kind::Stream | Kind::ExpiringHash => return None,
         });
     }
     Some(items)
@@ -340,27 +360,22 @@ pub(crate) fn items(value: &[u8]) -> Option<Vec<Item<'_>>> {
 /// stops where the bytes are not a value.
 pub(crate) fn each_name(value: &[u8], mut each: impl FnMut(&[u8])) {
     let mut reader = Reader { bytes: value, at: HEADER_SIZE + COUNT_SIZE };
-    let kind = value.get(1).copied().unwrap_or(STRING);
+    let Some(kind) = value.get(1).copied().and_then(Kind::of_byte) else { return };
     while let Some(name) = next_name(kind, &mut reader) {
         each(name);
     }
 }
 
-fn next_name<'a>(kind: u8, reader: &mut Reader<'a>) -> Option<&'a [u8]> {
-    if !matches!(kind, HASH | EXPIRING_HASH | SET | SORTED_SET) {
-        return None;
+fn next_name<'a>(kind: Kind, reader: &mut Reader<'a>) -> Option<&'a [u8]> {
+    match kind {
+        Kind::Hash => reader.item().filter(|_| reader.item().is_some()),
+        Kind::ExpiringHash => {
+            reader.item().filter(|_| reader.take(EXPIRY_SIZE).is_some() && reader.item().is_some())
+        }
+        Kind::Set => reader.item(),
+        Kind::SortedSet => reader.take(SCORE_SIZE).and_then(|_| reader.item()),
+        Kind::String | Kind::List | Kind::Stream => None,
     }
-    if kind == SORTED_SET {
-        reader.take(SCORE_SIZE)?;
-    }
-    let name = reader.item()?;
-    if kind == EXPIRING_HASH {
-        reader.take(EXPIRY_SIZE)?;
-    }
-    if matches!(kind, HASH | EXPIRING_HASH) {
-        reader.item()?;
-    }
-    Some(name)
 }
 
 /// Splits the value of a stream, or of a hash with fields that expire, into values of about `part_bytes`
@@ -368,16 +383,17 @@ fn next_name<'a>(kind: u8, reader: &mut Reader<'a>) -> Option<&'a [u8]> {
 /// whose items other mutations can add.
 pub(crate) fn split_value(value: &[u8], part_bytes: usize) -> Option<Vec<Vec<u8>>> {
     let mut reader = Reader { bytes: value, at: 0 };
-    let kind = match reader.array()? {
-        [_version, kind @ (STREAM | EXPIRING_HASH)] => kind,
-        _ => return None,
-    };
+    let kind = reader.kind()?;
+    match kind {
+        Kind::Stream | Kind::ExpiringHash => {}
+        Kind::String | Kind::Hash | Kind::List | Kind::Set | Kind::SortedSet => return None,
+    }
     let count = u64::from_le_bytes(reader.array()?);
     let (mut parts, mut part) = (Vec::new(), PartWriter { kind, count: 0, items: Vec::new() });
     for _ in 0..count {
         let start = reader.at;
         reader.item()?;
-        if kind == EXPIRING_HASH {
+        if kind == Kind::ExpiringHash {
             reader.take(EXPIRY_SIZE)?;
             reader.item()?;
         }
@@ -393,7 +409,8 @@ pub(crate) fn split_value(value: &[u8], part_bytes: usize) -> Option<Vec<Vec<u8>
 
 /// The bytes of a collection of the same type as `value`, with these items.
 pub(crate) fn encode_items(value: &[u8], items: &[Item<'_>]) -> Vec<u8> {
-    let mut part = PartWriter { kind: value[1], count: 0, items: Vec::new() };
+    let Some(kind) = Kind::of_byte(value[1]) else { return Vec::new() };
+    let mut part = PartWriter { kind, count: 0, items: Vec::new() };
     for item in items {
         match *item {
             Item::Field(field, value) => part.item(&[field, value]),
@@ -445,6 +462,12 @@ impl<'a> Reader<'a> {
         self.take(N)?.first_chunk().copied()
     }
 
+    /// Reads a value's version and type; `None` also when the type is not known.
+    fn kind(&mut self) -> Option<Kind> {
+        let [_version, kind] = self.array()?;
+        Kind::of_byte(kind)
+    }
+
     fn item(&mut self) -> Option<&'a [u8]> {
         let length = u32::from_le_bytes(self.array()?);
         self.take(length as usize)
@@ -464,7 +487,7 @@ pub struct Decoder {
 
 /// A value that has been read in part.
 struct Begun {
-    kind: u8,
+    kind: Kind,
     value: Value,
     /// Number of items still to come; 0 for a string, which has no items.
     left: u64,
@@ -541,15 +564,15 @@ impl Decoder {
 /// Reads the header before the items; `None` when it is not complete yet.
 fn begin(reader: &mut Reader<'_>) -> Result<Option<Begun>, ValueFault> {
     let Some([version, kind]) = reader.array() else { return Ok(None) };
+    let known = Kind::of_byte(kind).filter(|known| version == version_of(*known));
+    let kind = known.ok_or(ValueFault::Unknown { version, kind })?;
     let value = match kind {
-        _ if version != version_of(kind) => return Err(ValueFault::Unknown { version, kind }),
-        STRING => return Ok(Some(Begun { kind, value: Value::Bytes(Vec::new()), left: 0 })),
-        HASH | EXPIRING_HASH => Value::Hash(Hash::default()),
-        LIST => Value::List(List::default()),
-        SET => Value::Set(Set::default()),
-        SORTED_SET => Value::SortedSet(SortedSet::default()),
-        STREAM => Value::Stream(Box::default()),
-        _ => return Err(ValueFault::Unknown { version, kind }),
+        Kind::String => return Ok(Some(Begun { kind, value: Value::Bytes(Vec::new()), left: 0 })),
+        Kind::Hash | Kind::ExpiringHash => Value::Hash(Hash::default()),
+        Kind::List => Value::List(List::default()),
+        Kind::Set => Value::Set(Set::default()),
+        Kind::SortedSet => Value::SortedSet(SortedSet::default()),
+        Kind::Stream => Value::Stream(Box::default()),
     };
     match reader.array().map(u64::from_le_bytes) {
         Some(0) => Err(ValueFault::Contents(HEADER_SIZE + COUNT_SIZE)),
@@ -560,9 +583,9 @@ fn begin(reader: &mut Reader<'_>) -> Result<Option<Begun>, ValueFault> {
 
 /// Reads one item into the collection. `None`: the item is not complete yet. `false`: the collection must not
 /// have it.
-fn item(kind: u8, value: &mut Value, reader: &mut Reader<'_>) -> Option<bool> {
+fn item(kind: Kind, value: &mut Value, reader: &mut Reader<'_>) -> Option<bool> {
     Some(match value {
-        Value::Hash(hash) if kind == EXPIRING_HASH => {
+        Value::Hash(hash) if kind == Kind::ExpiringHash => {
             let (field, at_ms, value) = (reader.item()?, u64::from_le_bytes(reader.array()?), reader.item()?);
             hash.set(field, value) && (at_ms == 0 || hash.set_expiry(field, Some(at_ms)))
         }

@@ -4,6 +4,13 @@ use super::*;
 use crate::types::digest;
 use proptest::prelude::*;
 
+const STRING: u8 = 0;
+const HASH: u8 = 1;
+const LIST: u8 = 2;
+const SET: u8 = 3;
+const SORTED_SET: u8 = 4;
+const EXPIRING_HASH: u8 = 6;
+
 fn bytes_of(value: &Value) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode(value.as_ref(), &mut bytes);

@@ -11,6 +11,7 @@ use clap::Args;
 use holdfast_ids::{Lsn, SlotId};
 use holdfast_storage::log::{MORE_FOLLOWS, RecordKind, RecordView, SET_ASIDE, VisitError};
 use holdfast_storage::mutation::{Bin, DeleteReason, Expiry, Mutation, decode_body};
+use holdfast_storage::mutations_of;
 use holdfast_storage::types::stream::{Counters, StreamId};
 
 use super::time::{self, utc};
@@ -114,15 +115,20 @@ fn print_record(record: &RecordView<'_>, filter: &Filter, out: &mut dyn Write) -
     Ok(())
 }
 
+#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 fn touches(mutation: &Mutation<'_>, slot: SlotId, key: &[u8]) -> bool {
     match mutation {
         Mutation::Rename { from, to } | Mutation::Copy { from, to } => **from == *key || **to == *key,
         Mutation::FlushSlot | Mutation::SwapDatabases { .. } => slot == SlotId::of_key(key),
-        other => other.key() == Some(key),
+        Mutation::Database { .. } => false,
+        mutations_of!(Replacing, Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream) => {
+            mutation.key() == Some(key)
+        }
     }
 }
 
 /// A mutation as one line, values as redis-cli prints them.
+#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 fn describe(mutation: &Mutation<'_>, full: bool) -> String {
     let bin = |bytes: &[u8]| {
         if full || bytes.len() <= SHOWN_BYTES {

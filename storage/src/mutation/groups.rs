@@ -1,0 +1,27 @@
+//! Groups of mutations, for matches without a wildcard. A match names the mutations that it deals with one by
+//! one, and the others by their groups. So a new mutation or data type does not compile until every such
+//! match says what to do with it.
+
+/// The pattern of all mutations in these groups: `mutations_of!(Hash, Set)`.
+///
+/// The group of a data type is only for mutations that change the value of their one key in place. One that
+/// replaces a value, or concerns a second key, does not belong there.
+#[macro_export]
+macro_rules! mutations_of {
+    (Replacing) => { $crate::mutations_of!(@ SetString SetInteger Restore Delete) };
+    (Expiry) => { $crate::mutations_of!(@ ExpireAt Persist) };
+    (TwoKeys) => { $crate::mutations_of!(@ Rename Copy) };
+    (MoreItems) => { $crate::mutations_of!(@ RestoreMore) };
+    (Databases) => { $crate::mutations_of!(@ FlushSlot Database SwapDatabases) };
+    (String) => { $crate::mutations_of!(@ SpliceString) };
+    (Hash) => { $crate::mutations_of!(@ HashSet HashDelete FieldsExpireAt FieldsExpired) };
+    (List) => { $crate::mutations_of!(@ ListPush ListPop ListSet ListInsert ListRemove ListTrim) };
+    (Set) => { $crate::mutations_of!(@ SetAdd SetRemove) };
+    (SortedSet) => { $crate::mutations_of!(@ SortedSetAdd SortedSetRemove) };
+    (Stream) => {
+        $crate::mutations_of!(@ StreamAdd StreamDelete StreamTrim StreamSet GroupSet GroupDelete
+            ConsumerSet ConsumerDelete Deliver Claim Acknowledge)
+    };
+    (@ $($name:ident)+) => { $($crate::mutation::Mutation::$name { .. })|+ };
+    ($first:ident, $($more:ident),+) => { $crate::mutations_of!($first) $(| $crate::mutations_of!($more))+ };
+}
