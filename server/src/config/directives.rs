@@ -343,7 +343,7 @@ pub static DIRECTIVES: &[Directive] = &[
     row("replicaof", ValueKind::Words, "").alias("slaveof").fixed(),
     flag("replica-serve-stale-data", "yes")
         .alias("slave-serve-stale-data")
-        .not_needed("a replica serves what is committed"),
+        .not_needed("a replica answers READONLY clients with what it has, committed or not; see cluster-allow-reads-when-down"),
     flag("replica-read-only", "yes").alias("slave-read-only").not_needed("a replica is always read-only"),
     flag("replica-lazy-flush", "no").alias("slave-lazy-flush").not_needed(STREAMED),
     count("replica-priority", "100").alias("slave-priority").fixed(),
