@@ -80,7 +80,7 @@ impl Recorder {
         publications
     }
 
-    fn note(&self, state: &mut State, class: char, name: &'static str, (database, key): (DatabaseId, &[u8])) {
+    fn note(&self, state: &mut State, class: char, name: &'static str, database: DatabaseId, key: &[u8]) {
         if self.wanted.has(class) {
             state.events.push(Event { class, name, database, key: key.into() });
         }
@@ -112,10 +112,10 @@ impl KeyEventListener for Recorder {
         if moves && matches!(mutation, Mutation::ListPush { .. }) {
             // Redis tells the event of the destination before that of the source.
             let popped = state.events.split_off(state.earlier);
-            self.note_change(state, database, mutation, (is_new, exists));
+            self.note_change(state, database, mutation, is_new, exists);
             state.events.extend(popped);
         } else {
-            self.note_change(state, database, mutation, (is_new, exists));
+            self.note_change(state, database, mutation, is_new, exists);
         }
     }
 
@@ -124,7 +124,7 @@ impl KeyEventListener for Recorder {
         let reads = state.command.is_some_and(|id| id.spec().has(Flag::Readonly));
         let is_noted = || state.events.last().is_some_and(|last| last.class == 'm' && *last.key == *key);
         if reads && !is_noted() {
-            self.note(state, 'm', "keymiss", (database, key));
+            self.note(state, 'm', "keymiss", database, key);
         }
     }
 }
@@ -135,10 +135,10 @@ impl Recorder {
         state: &mut State,
         database: DatabaseId,
         mutation: &Mutation<'_>,
-        (is_new, exists): (bool, bool),
+        is_new: bool,
+        exists: bool,
     ) {
         let Some(key) = mutation.key() else { return };
-        let at = (database, key);
         let (command, sorted_set_event) = (state.command, state.sorted_set_event);
         let name = command.map_or("", |id| id.spec().name);
         let stores = name.ends_with("store")
@@ -153,9 +153,9 @@ impl Recorder {
         match mutation {
             // Redis calls the destination of these commands new, even if it existed.
             Mutation::Rename { to, .. } | Mutation::Copy { to, .. } => {
-                self.note(state, 'n', "new", (database, to));
+                self.note(state, 'n', "new", database, to);
             }
-            _ if is_new => self.note(state, 'n', "new", at),
+            _ if is_new => self.note(state, 'n', "new", database, key),
             _ => {}
         }
         let (class, event) = match mutation {
@@ -184,10 +184,10 @@ impl Recorder {
             Mutation::ExpireAt { .. } => ('g', "expire"),
             Mutation::Persist { .. } => ('g', "persist"),
             Mutation::Rename { from, to } => {
-                self.note(state, 'g', "rename_from", (database, from));
-                return self.note(state, 'g', "rename_to", (database, to));
+                self.note(state, 'g', "rename_from", database, from);
+                return self.note(state, 'g', "rename_to", database, to);
             }
-            Mutation::Copy { to, .. } => return self.note(state, 'g', "copy_to", (database, to)),
+            Mutation::Copy { to, .. } => return self.note(state, 'g', "copy_to", database, to),
             Mutation::Restore { .. } => match command {
                 Some(CommandId::Copy) => ('g', "copy_to"),
                 Some(CommandId::Move) => ('g', "move_to"),
@@ -249,12 +249,12 @@ impl Recorder {
             // There is one event per command, even if it changes several places of the string or stream.
             return;
         }
-        self.note(state, class, event, at);
+        self.note(state, class, event, database, key);
         if let Mutation::SetString { expiry: Expiry::At(_), .. } = mutation {
-            self.note(state, 'g', "expire", at);
+            self.note(state, 'g', "expire", database, key);
         }
         if !exists && !matches!(class, 'g' | 'x' | 'e') {
-            self.note(state, 'g', "del", at);
+            self.note(state, 'g', "del", database, key);
         }
     }
 }

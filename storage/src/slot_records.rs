@@ -26,6 +26,14 @@ impl Default for SlotRecords {
     }
 }
 
+/// How far the last record was before a mutation was added.
+#[derive(Clone, Copy)]
+struct Mark {
+    length: usize,
+    count: u32,
+    database: DatabaseId,
+}
+
 /// Header fields that all records of a command share.
 #[derive(Clone, Copy)]
 pub(crate) struct Stamp {
@@ -42,9 +50,9 @@ impl SlotRecords {
         if matches!(mutation, Mutation::Restore { value, .. } if value.len() > record_size) {
             return self.push_split(database, mutation, record_size);
         }
-        let before = (self.last.len(), self.last.count(), self.database);
+        let before = self.mark();
         self.put(database, mutation);
-        if before.1 > 0 && sabotage::is_on(Switch::ChangesLoggedSeparately) {
+        if before.count > 0 && sabotage::is_on(Switch::ChangesLoggedSeparately) {
             self.undo_push(before);
             self.full.push(self.last.take());
             self.database = DatabaseId::ZERO;
@@ -69,17 +77,21 @@ impl SlotRecords {
         self.database = database;
     }
 
-    fn undo_push(&mut self, (length, count, database): (usize, u32, DatabaseId)) {
-        self.last.truncate_to(length, count);
-        self.database = database;
+    fn mark(&self) -> Mark {
+        Mark { length: self.last.len(), count: self.last.count(), database: self.database }
+    }
+
+    fn undo_push(&mut self, before: Mark) {
+        self.last.truncate_to(before.length, before.count);
+        self.database = before.database;
     }
 
     #[cold]
     fn push_split(&mut self, database: DatabaseId, mutation: &Mutation<'_>, record_size: usize) {
         split_mutation(mutation, record_size.saturating_sub(RECORD_HEADER_SIZE), &mut |part| {
-            let before = (self.last.len(), self.last.count(), self.database);
+            let before = self.mark();
             self.put(database, part);
-            if self.last.len() > record_size && before.1 > 0 {
+            if self.last.len() > record_size && before.count > 0 {
                 self.undo_push(before);
                 self.full.push(self.last.take());
                 self.database = DatabaseId::ZERO;

@@ -120,7 +120,7 @@ impl Store {
     ) -> Result<(), StoreError> {
         // No other member has to have what is newest in outdated data.
         let keeps_all = self.directory.identity().outdated;
-        self.start_over((node, shard), first_lsn, history, keeps_all)
+        self.start_over(node, shard, first_lsn, history, keeps_all)
     }
 
     /// As [`Store::restart_as_empty_member`], when the images hold committed changes that the shard has given
@@ -130,7 +130,7 @@ impl Store {
     /// # Errors
     /// As [`Store::restart_as_empty_member`].
     pub fn set_aside_given_up_data(&self) -> Result<(), StoreError> {
-        self.start_over((self.node_id(), self.shard_id()), Lsn::ZERO, Vec::new(), true)
+        self.start_over(self.node_id(), self.shard_id(), Lsn::ZERO, Vec::new(), true)
     }
 
     /// As [`Store::restart_as_empty_member`], for a node that leaves its shard and its cluster. Its data are
@@ -140,12 +140,13 @@ impl Store {
     /// As [`Store::restart_as_empty_member`].
     pub fn leave_shard(&self, node: NodeId, shard: ShardId) -> Result<(), StoreError> {
         let has_data = self.is_damaged() || self.slots.key_count() > 0;
-        self.start_over((node, shard), Lsn::ZERO, Vec::new(), has_data)
+        self.start_over(node, shard, Lsn::ZERO, Vec::new(), has_data)
     }
 
     fn start_over(
         &self,
-        (node, shard): (NodeId, ShardId),
+        node: NodeId,
+        shard: ShardId,
         first_lsn: Lsn,
         history: EpochHistory,
         keeps_all: bool,

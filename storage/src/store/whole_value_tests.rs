@@ -58,7 +58,7 @@ fn a_moved_value_keeps_its_contents_expiry_and_last_use_and_replaces_another_als
             }
             let mut set = store.lock(&slots(), 1, &mut scratch);
             set.select(here);
-            set.move_value(from, (there, to));
+            set.move_value(from, there, to);
             assert!(set.get(from).is_none() && set.database() == here);
             set.select(there);
             assert_eq!(set.expiry_ms(to), Some(1 << 40));

@@ -143,7 +143,7 @@ impl MemberStore {
     }
 
     /// Carries out a move that [`Self::next_move`] returned.
-    pub(crate) fn move_member(&mut self, (last, to): (u32, u32)) {
+    pub(crate) fn move_member(&mut self, last: u32, to: u32) {
         self.unlink(to);
         debug_assert_eq!(last as usize, self.places.len() - 1);
         if let Some(place) = self.places.pop() {
@@ -179,7 +179,7 @@ mod tests {
                 store.remove(number);
                 while let Some((last, to)) = store.next_move() {
                     let moved = model.remove(&last).expect("a member moves");
-                    store.move_member((last, to));
+                    store.move_member(last, to);
                     assert!(model.insert(to, moved).is_none(), "{to} was free");
                     moves += 1;
                 }

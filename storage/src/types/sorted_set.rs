@@ -429,7 +429,7 @@ impl Ordered {
             if let Some(known) = self.members.find_mut(hash, |&known| known == last) {
                 *known = to;
             }
-            self.store.move_member((last, to));
+            self.store.move_member(last, to);
         }
         true
     }

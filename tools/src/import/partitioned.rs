@@ -148,7 +148,7 @@ pub(super) fn copy_parts(
         }
         let mut members = 0;
         for (part, key) in parts.iter().filter(|(_, key)| replace || !before.parts.contains_key(key)) {
-            members += copy_part(source, target.database(*database)?, name, (*part, &key[..]), replace)?;
+            members += copy_part(source, target.database(*database)?, name, *part, key, replace)?;
         }
         done.push((String::from_utf8_lossy(name), *directory, members));
     }
@@ -173,7 +173,8 @@ fn copy_part(
     source: &mut Source,
     target: &mut Connection,
     name: &[u8],
-    (part, key): (usize, &[u8]),
+    part: usize,
+    key: &[u8],
     replace: bool,
 ) -> Result<u64> {
     let mut step = |words: &[&[u8]]| {

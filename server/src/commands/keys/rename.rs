@@ -16,7 +16,7 @@ pub fn rename(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Err(CommandError::NoSuchKey);
     }
     if from != to {
-        data.move_value(from, (data.database(), to));
+        data.move_value(from, data.database(), to);
     }
     reply.ok();
     Ok(())
@@ -31,7 +31,7 @@ pub fn renamenx(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     let is_free = data.get(to).is_none();
     if is_free {
-        data.move_value(from, (data.database(), to));
+        data.move_value(from, data.database(), to);
     }
     reply.integer(is_free.into());
     Ok(())
@@ -67,7 +67,7 @@ pub fn copy(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     let copies = data.get(from).is_some() && (replace || !exists(data, there, to));
     if copies {
-        data.copy_value(from, (there, to));
+        data.copy_value(from, there, to);
     }
     reply.integer(copies.into());
     Ok(())
@@ -85,7 +85,7 @@ pub fn move_key(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     let moves = data.get(key).is_some() && !exists(data, there, key);
     if moves {
-        data.move_value(key, (there, key));
+        data.move_value(key, there, key);
     }
     reply.integer(moves.into());
     Ok(())

@@ -13,8 +13,8 @@ impl LockedSlots<'_> {
     ///
     /// A record concerns one slot, and a mutation one database. So a value that leaves either is in the log
     /// as a whole. In memory it is not copied.
-    pub fn move_value(&mut self, from: &[u8], (database, to): (DatabaseId, &[u8])) {
-        if self.are_together(from, (database, to)) {
+    pub fn move_value(&mut self, from: &[u8], database: DatabaseId, to: &[u8]) {
+        if self.are_together(from, database, to) {
             self.mutate(&Mutation::Rename { from: from.into(), to: to.into() });
             return;
         }
@@ -47,8 +47,8 @@ impl LockedSlots<'_> {
 
     /// Copies the value of `from`, with its expiry, to the key `to` of a database, and replaces what that
     /// held. The keys must not be the same.
-    pub fn copy_value(&mut self, from: &[u8], (database, to): (DatabaseId, &[u8])) {
-        if self.are_together(from, (database, to)) {
+    pub fn copy_value(&mut self, from: &[u8], database: DatabaseId, to: &[u8]) {
+        if self.are_together(from, database, to) {
             self.mutate(&Mutation::Copy { from: from.into(), to: to.into() });
         } else if let Some(restoring) = self.restoring(from, to) {
             let here = std::mem::replace(&mut self.database, database);
@@ -68,7 +68,7 @@ impl LockedSlots<'_> {
     }
 
     /// Whether a record can name both keys.
-    fn are_together(&self, from: &[u8], (database, to): (DatabaseId, &[u8])) -> bool {
+    fn are_together(&self, from: &[u8], database: DatabaseId, to: &[u8]) -> bool {
         database == self.database && self.position_of_key(from) == self.position_of_key(to)
     }
 
