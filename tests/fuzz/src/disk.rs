@@ -236,7 +236,7 @@ pub fn node_header(input: &[u8]) {
         for _ in 0..2 {
             std::fs::write(directory.join("node"), &bytes).expect("a file can be written");
             drop(DataDir::open_read_only(directory));
-            write_crc(&mut bytes, 100..104, 0..100);
+            write_crc(&mut bytes, 228..232, 0..228);
         }
     });
 }
