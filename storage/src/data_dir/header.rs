@@ -165,6 +165,14 @@ pub enum DataDirError {
         /// Its version.
         found: u16,
     },
+    /// The header is sound, and of a build before the first release.
+    #[error(
+        "{path} was written before version 1.0: start the program that wrote it, and copy its keys with holdfast import"
+    )]
+    Older {
+        /// The header file.
+        path: PathBuf,
+    },
     /// The header cannot be read.
     #[error(
         "{path} is damaged ({what}); refusing to guess whose data this is. Restore this file of {HEADER_SIZE} bytes from a backup; or, where \
@@ -261,17 +269,27 @@ fn encode_header(identity: &Identity) -> [u8; HEADER_SIZE] {
 
 fn decode_header(path: &Path, bytes: &[u8]) -> Result<Identity, DataDirError> {
     let damaged = |what| DataDirError::Damaged { path: path.to_owned(), what };
-    let bytes = <&[u8; HEADER_SIZE]>::try_from(bytes).map_err(|_| damaged("its length is wrong"))?;
-    if bytes[MAGIC_AT] != MAGIC {
+    // Every version begins with the magic and its number, and ends with the CRC.
+    let (checked, crc) = bytes
+        .split_last_chunk()
+        .filter(|(checked, _)| checked.len() >= VERSION.end)
+        .ok_or(damaged("its length is wrong"))?;
+    if checked[MAGIC_AT] != MAGIC {
         return Err(damaged("its first bytes are not those of a header"));
     }
-    if u32::from_le_bytes(field(bytes, CRC)) != crc32fast::hash(&bytes[..CRC.start]) {
-        return Err(damaged("its crc32 differs"));
+    if u32::from_le_bytes(*crc) != crc32fast::hash(checked) {
+        return Err(damaged(if bytes.len() == HEADER_SIZE {
+            "its crc32 differs"
+        } else {
+            "its length is wrong"
+        }));
     }
-    let found = u16::from_le_bytes(field(bytes, VERSION));
+    let found = u16::from_le_bytes([checked[VERSION.start], checked[VERSION.start + 1]]);
     if found > DATA_DIR_FORMAT_VERSION {
         return Err(DataDirError::Newer { path: path.to_owned(), found });
     }
+    let bytes =
+        <&[u8; HEADER_SIZE]>::try_from(bytes).map_err(|_| DataDirError::Older { path: path.to_owned() })?;
     Ok(Identity {
         node: NodeId(field(bytes, NODE)),
         shard: ShardId(field(bytes, SHARD)),
@@ -404,5 +422,8 @@ mod tests {
         let crc = crc32fast::hash(&newer[..CRC.start]);
         newer[CRC].copy_from_slice(&crc.to_le_bytes());
         assert!(matches!(refused(&newer), DataDirError::Newer { found: 2, .. }));
+        let shorter = &whole[..FILE_SUM.start];
+        let older = [shorter, &crc32fast::hash(shorter).to_le_bytes()].concat();
+        assert!(refused(&older).to_string().contains("holdfast import"));
     }
 }
