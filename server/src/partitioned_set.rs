@@ -10,7 +10,7 @@
 //!   {tag}set:id     parts: the set exists as long as a key of this slot has its directory; after that its parts are deleted
 //! in the slot of each part, in DatabaseId::PARTS
 //!   {tag}part:id    sorted set: the members of this part; no key while it has none
-//!   {tag}open:id    a number: the part may be used. The number differs each time that the part is opened; older versions write 1
+//!   {tag}open:id    a number: the part may be used. The number differs each time that the part is opened
 //!
 //! id      32 hexadecimal digits, random. Only a set that comes back from a backup has an id that was used before
 //! parts   number of parts, decimal

@@ -59,8 +59,7 @@ struct Replica {
     /// It has all images of a full copy, but not yet the log up to this LSN, which was written meanwhile.
     completes_copy_at: Option<Lsn>,
     /// It was told to truncate its log at this LSN, or to throw it away (zero). An acknowledgement of a
-    /// longer log is from before that. (Older versions acknowledge the end of their log before they have read
-    /// how to continue.)
+    /// longer log is from before that.
     truncates_at: Option<Lsn>,
     /// The number of its connection. The late end of an older connection says nothing about a newer one.
     connection: u64,

@@ -51,8 +51,7 @@ pub enum Message<'a> {
         epoch: u64,
         /// LSN of the first byte.
         at: u64,
-        /// End of everything that was acknowledged to clients: a log that has it is complete. (Older versions
-        /// send the end of the master's log.)
+        /// End of everything that was acknowledged to clients: a log that has it is complete.
         committed_lsn: u64,
         /// The log's bytes, unchanged.
         #[serde(borrow, with = "serde_bytes")]

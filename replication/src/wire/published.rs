@@ -1,5 +1,5 @@
 //! FORMAT: a message that a client publishes (PUBLISH), on its way to the other nodes. It follows the hello
-//! of a connection of kind Messages. An older node does not know this kind and closes the connection.
+//! of a connection of kind Messages.
 
 use serde::{Deserialize, Serialize};
 

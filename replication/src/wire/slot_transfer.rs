@@ -118,8 +118,7 @@ pub enum Message<'a> {
     Waiting,
     /// The target has the slots.
     Moved,
-    /// In place of Refused: a client cancelled the move at the sender. (Older versions do not know this
-    /// message. For them the move failed.)
+    /// In place of Refused: a client cancelled the move at the sender.
     Cancelled,
 }
 

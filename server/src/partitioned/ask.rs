@@ -53,9 +53,9 @@ pub trait Masters {
     /// error here.
     fn ask(&self, asks: Vec<Ask>) -> impl Future<Output = Vec<CommandResult<Answer>>>;
 
-    /// Asks each master once; together the answers cover all parts. `None` if a master answers with an error,
-    /// because it may run an older version that does not know the question. The caller then asks about the
-    /// parts one by one, which also shows any other error. The default stands for masters of such a version.
+    /// Asks each master once; together the answers cover all parts. `None` if a master answers with an error.
+    /// The caller then asks about the parts one by one, which shows the error, or waits for a slot that
+    /// moves.
     fn ask_jointly(&self, _: JointAsk) -> impl Future<Output = Option<Vec<Answer>>> {
         async { None }
     }

@@ -165,34 +165,19 @@ pub(super) async fn close_parts(
     directory: Directory,
     parts: Range<usize>,
 ) -> CommandResult {
-    let keys = |part| (directory.slot(part), directory.open_key(part), directory.part_key(part));
-    let keys: Vec<(SlotId, Vec<u8>, Vec<u8>)> = parts.map(keys).collect();
-    let read = keys.iter().map(|(slot, open_key, _)| Ask::repeatable(*slot, &[b"GET", &open_key[..]]));
+    let keys: Vec<(SlotId, Vec<u8>)> =
+        parts.map(|part| (directory.slot(part), directory.open_key(part))).collect();
+    let read = keys.iter().map(|(slot, open_key)| Ask::repeatable(*slot, &[b"GET", &open_key[..]]));
     let openings = masters.ask_all(read.collect()).await?;
-    let close = keys.iter().zip(&openings).map(|((slot, open_key, part_key), opening)| {
+    let close = keys.iter().zip(&openings).map(|((slot, open_key), opening)| {
         let opening: &[u8] = match opening {
             Answer::Bulk(number) => number,
             _ => b"0",
         };
         let close: [&[u8]; 4] = [b"HF.PART", b"CLOSE", open_key, opening];
-        let delete: [&[u8]; 3] = [b"DEL", open_key, part_key];
-        (Ask::repeatable(*slot, &close), Ask::repeatable(*slot, &delete))
+        Ask::repeatable(*slot, &close)
     });
-    ask_by_version(masters, close.collect()).await
-}
-
-/// Asks each master in the first way; in the second one if it is of an older version, which does not know the
-/// first.
-async fn ask_by_version(masters: &impl Masters, asks: Vec<(Ask, Ask)>) -> CommandResult {
-    let (newer, older): (Vec<Ask>, Vec<Ask>) = asks.into_iter().unzip();
-    let mut again = Vec::new();
-    for (answer, older) in masters.ask(newer).await.into_iter().zip(older) {
-        match answer {
-            Err(error) if error.to_string().starts_with("ERR unknown subcommand") => again.push(older),
-            answer => drop(answer?),
-        }
-    }
-    masters.ask_all(again).await.map(|_| ())
+    masters.ask_all(close.collect()).await.map(drop)
 }
 
 /// Deletes the parts of sets that have ended. Runs for as long as the node.
@@ -245,11 +230,8 @@ pub(super) async fn delete_if_ended(
         }
     }
     if !deleted.is_empty() {
-        let (mut forget, mut delete) = (vec![&b"HF.PART"[..], b"FORGET"], vec![&b"DEL"[..]]);
-        forget.extend(&deleted);
-        delete.extend(&deleted);
-        let asks = vec![(Ask::repeatable(slot, &forget), Ask::repeatable(slot, &delete))];
-        ask_by_version(masters, asks).await?;
+        let forget = [&[&b"HF.PART"[..], b"FORGET"], &deleted[..]].concat();
+        masters.ask_one(Ask::repeatable(slot, &forget)).await?;
     }
     closed.map(|()| deleted.len())
 }

@@ -11,9 +11,9 @@ use holdfast_storage::types::SortedSet;
 use super::part_restore::{close, delete, fill, zparts};
 use super::place::{Place, score_to_bytes, split_score};
 use crate::call::Call;
+use crate::command_table::CommandId;
 use crate::command_table::arguments::{integer, is};
 use crate::command_table::errors::CommandError;
-use crate::command_table::{CommandId, Flag};
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
 use crate::commands::sorted_sets::remove::remove_ranks;
 use crate::databases::Databases;
@@ -49,9 +49,7 @@ pub fn check_request(data: &LockedSlots<'_>, call: &Call<'_>) -> CommandResult<u
         // A command for this slot alone would have waited.
         return Err(CommandError::TryAgain);
     }
-    // A DEL may remove the key that says that a part is open together with the part, and may come twice.
-    let checked = if call.spec.has(Flag::Readonly) { usize::MAX } else { 1 };
-    call.keys().take(checked).try_for_each(|key| check_open(data, key))?;
+    call.keys().try_for_each(|key| check_open(data, key))?;
     Ok(REPLY_BYTES_MAX + 1)
 }
 

@@ -126,8 +126,7 @@ fn read(data: &mut LockedSlots<'_>, reply: &mut ReplyWriter<'_>, part: &[u8], ra
 /// HF.PART FILL open-key step: gives a part its members back. `open_key` is the key that says that the part
 /// may be used. Commands of clients are refused until the last step.
 ///
-/// * `BEGIN [REPLACE]`: removes what an interrupted import has left. Without REPLACE, which only older nodes
-///   send, a part that is in use stays as it is.
+/// * `BEGIN`: removes what an interrupted import has left. A part that is in use stays as it is.
 /// * `ADD score member [score member …]`
 /// * `OPEN count`: lets the part be used, if it has this many members.
 pub fn fill(
@@ -145,13 +144,8 @@ pub fn fill(
         _ => 0,
     };
     match step {
-        [name, options @ ..] if is(name, "BEGIN") => {
-            let replaces = match options {
-                [] => false,
-                [option] if is(option, "REPLACE") => true,
-                _ => return Err(CommandError::Syntax),
-            };
-            if is_open && !replaces {
+        [name] if is(name, "BEGIN") => {
+            if is_open {
                 return refused("BUSYKEY The part exists already.".to_owned());
             }
             delete(data, &[open_key, &part]);

@@ -31,8 +31,8 @@ struct AllMasters {
     slots: RefCell<CommandTester>,
     /// The master of this slot does not answer.
     silent: Cell<Option<SlotId>>,
-    /// The masters are of a version that knows no questions about several parts, and removes parts with DEL.
-    are_old: Cell<bool>,
+    /// The masters refuse questions about several parts.
+    one_by_one: Cell<bool>,
     /// Each request about a single slot that may run late.
     requests: RefCell<Vec<Vec<Vec<u8>>>>,
     others: RefCell<Option<Others>>,
@@ -55,7 +55,7 @@ impl AllMasters {
         Self {
             slots: RefCell::new(slots),
             silent: Cell::default(),
-            are_old: Cell::default(),
+            one_by_one: Cell::default(),
             requests: RefCell::default(),
             others: RefCell::default(),
             rounds: Cell::default(),
@@ -119,9 +119,6 @@ impl Masters for AllMasters {
             if self.silent.get() == Some(ask.slot) {
                 return Err(CommandError::ClusterDown);
             }
-            if self.are_old.get() && [&b"CLOSE"[..], b"FORGET"].contains(&&ask.words[1][..]) {
-                return Err(CommandError::unknown_subcommand(&[b"HF.PART", &ask.words[1]]));
-            }
             let answer = self.run(&ask.words);
             if ask.may_run_late {
                 self.requests.borrow_mut().push(ask.words);
@@ -136,7 +133,7 @@ impl Masters for AllMasters {
 
     async fn ask_jointly(&self, ask: JointAsk) -> Option<Vec<Answer>> {
         let is_silent = |(slot, _): &(SlotId, Vec<u8>)| self.silent.get() == Some(*slot);
-        if self.are_old.get() || ask.parts.iter().any(is_silent) {
+        if self.one_by_one.get() || ask.parts.iter().any(is_silent) {
             return None;
         }
         self.begin_round();
@@ -173,11 +170,16 @@ fn partitioned(
     wait(run(&set, id, kind, &words, protocol, &mut Rng::with_seed(1)))
 }
 
-/// Runs the same commands on a partitioned set and on an ordinary one. The replies must be equal. `are_old`:
-/// the masters know no questions about several parts.
-fn compare(directory: Directory, protocol: Protocol, are_old: bool, commands: impl Iterator<Item = String>) {
+/// Runs the same commands on a partitioned set and on an ordinary one. The replies must be equal.
+/// `one_by_one`: the masters refuse questions about several parts.
+fn compare(
+    directory: Directory,
+    protocol: Protocol,
+    one_by_one: bool,
+    commands: impl Iterator<Item = String>,
+) {
     let (masters, mut ordinary) = (AllMasters::new(), CommandTester::new(protocol));
-    masters.are_old.set(are_old);
+    masters.one_by_one.set(one_by_one);
     let mut errors = 0;
     for command in commands {
         let words: Vec<Vec<u8>> = command.split(' ').map(|word| word.as_bytes().to_vec()).collect();
@@ -263,7 +265,7 @@ fn random_command(rng: &mut Rng, scores: i32) -> String {
 #[test]
 fn random_commands_have_the_replies_of_an_ordinary_sorted_set() {
     let mut rng = Rng::with_seed(11);
-    for (protocol, scores, parts, are_old) in [
+    for (protocol, scores, parts, one_by_one) in [
         (Protocol::Resp2, 9, 60, false),
         (Protocol::Resp3, 9, 7, false),
         (Protocol::Resp3, 1, 5, false),
@@ -273,7 +275,7 @@ fn random_commands_have_the_replies_of_an_ordinary_sorted_set() {
         (Protocol::Resp2, 3, 1, false),
     ] {
         let directory = Directory { parts, ..Directory::new(SetId(rng.u128(..))) };
-        compare(directory, protocol, are_old, (0..1500).map(|_| random_command(&mut rng, scores)));
+        compare(directory, protocol, one_by_one, (0..1500).map(|_| random_command(&mut rng, scores)));
     }
 }
 
@@ -281,7 +283,7 @@ fn random_commands_have_the_replies_of_an_ordinary_sorted_set() {
 fn members_are_found_by_rank_anywhere_in_a_large_set() {
     const MEMBERS: u32 = 30_000;
     // Each member with a score of its own, a few members with each score, many, or all with the same one.
-    for (scores, parts, are_old) in [
+    for (scores, parts, one_by_one) in [
         (1 << 30, 60, false),
         (MEMBERS / 3, 6, false),
         (MEMBERS / 3, 6, true),
@@ -308,7 +310,7 @@ fn members_are_found_by_rank_anywhere_in_a_large_set() {
         commands.push("ZREMRANGEBYRANK z 14000 -14001".to_owned());
         commands.push("ZRANGE z 0 -1 WITHSCORES".to_owned());
         let directory = Directory { parts, ..Directory::new(SetId(5)) };
-        compare(directory, Protocol::Resp2, are_old, commands.into_iter());
+        compare(directory, Protocol::Resp2, one_by_one, commands.into_iter());
     }
 }
 

@@ -9,8 +9,7 @@
 //! image   = chunk(0) … chunk(n, LAST)
 //! entries = (length_and_more:varint key expiry_ms:varint value_length:varint value)…      expiry_ms 0 = never
 //!           length_and_more = key length · 2 + 1 when the value is a further part of the key's value, else + 0
-//!           version 1: the key length alone, no value in parts
-//!           version 3: a further part with an empty value stands for no key: its one-byte key is the number of the
+//!           a further part with an empty value stands for no key: its one-byte key is the number of the
 //!           database to which the entries after it belong; those before it belong to database 0
 //!
 //! chunk, little-endian:
@@ -46,10 +45,8 @@ use holdfast_ids::{DatabaseId, Epoch, Lsn, ShardId, SlotId, SlotSequence};
 pub use builder::{Compression, ImageBuilder, ImageSize};
 pub use decoder::ImageDecoder;
 
-/// Version of the image format; a reader refuses a higher one.
+/// Version of the image format; a reader refuses any other. Versions 1 and 2 were never released.
 pub const IMAGE_FORMAT_VERSION: u8 = 3;
-/// Version of images with keys of database 0 only, which older nodes can read, too.
-const WITHOUT_DATABASES: u8 = 2;
 /// Bytes of a chunk's header.
 pub const CHUNK_HEADER_SIZE: usize = HEADER_CRC.end;
 /// Bytes of entries that a writer puts into one chunk before it begins the next one.
@@ -134,11 +131,9 @@ pub struct Entry<'a> {
 
 impl Entry<'_> {
     /// The database of the entries that follow, when this entry names one instead of a key.
-    fn names_database(&self, version: u8) -> Option<DatabaseId> {
+    fn names_database(&self) -> Option<DatabaseId> {
         match *self.key {
-            [number] if version > WITHOUT_DATABASES && self.is_more && self.value.is_empty() => {
-                Some(DatabaseId(number))
-            }
+            [number] if self.is_more && self.value.is_empty() => Some(DatabaseId(number)),
             _ => None,
         }
     }
@@ -203,7 +198,6 @@ pub struct ChunkHeader {
     pub stored_length: u32,
     /// Number of keys in the image; 0 unless `last`.
     pub keys: u64,
-    version: u8,
     compressed: bool,
     raw_length: u32,
     raw_offset: u64,
@@ -225,7 +219,7 @@ impl ChunkHeader {
         let mut bytes = [0; CHUNK_HEADER_SIZE];
         let stamp = &self.stamp;
         bytes[MAGIC_AT].copy_from_slice(&MAGIC);
-        bytes[VERSION] = self.version;
+        bytes[VERSION] = IMAGE_FORMAT_VERSION;
         bytes[FLAGS] = if self.compressed { FLAG_LZ4 } else { 0 } | if self.last { FLAG_LAST } else { 0 };
         bytes[SLOT].copy_from_slice(&stamp.slot.number().to_le_bytes());
         bytes[KIND] = stamp.kind as u8;
@@ -262,6 +256,9 @@ impl ChunkHeader {
         if bytes[VERSION] > IMAGE_FORMAT_VERSION {
             return Err(ImageError::Newer { found: bytes[VERSION] });
         }
+        if bytes[VERSION] < IMAGE_FORMAT_VERSION {
+            return Err(ImageError::Header("it was written before version 1.0"));
+        }
         let stamp = ImageStamp {
             kind: match bytes[KIND] {
                 0 => ImageKind::Slot,
@@ -281,7 +278,6 @@ impl ChunkHeader {
             last: bytes[FLAGS] & FLAG_LAST != 0,
             stored_length: u32::from_le_bytes(field(bytes, STORED_LENGTH)),
             keys: u64::from_le_bytes(field(bytes, KEYS)),
-            version: bytes[VERSION],
             compressed: bytes[FLAGS] & FLAG_LZ4 != 0,
             raw_length: u32::from_le_bytes(field(bytes, RAW_LENGTH)),
             raw_offset: u64::from_le_bytes(field(bytes, RAW_OFFSET)),
@@ -323,9 +319,9 @@ fn field<const N: usize>(bytes: &[u8; CHUNK_HEADER_SIZE], at: Range<usize>) -> [
 }
 
 /// The entry at the beginning of `bytes`, and the bytes behind it; `None` when the entry is not complete yet.
-fn take_entry(bytes: &[u8], version: u8) -> Result<Option<(Entry<'_>, &[u8])>, &'static str> {
+fn take_entry(bytes: &[u8]) -> Result<Option<(Entry<'_>, &[u8])>, &'static str> {
     let Some((length, rest)) = take_varint(bytes)? else { return Ok(None) };
-    let (key_length, is_more) = if version == 1 { (length, false) } else { (length / 2, length % 2 == 1) };
+    let (key_length, is_more) = (length / 2, length % 2 == 1);
     let Some((key, rest)) = take_bytes(rest, key_length) else { return Ok(None) };
     let Some((expiry_ms, rest)) = take_varint(rest)? else { return Ok(None) };
     let Some((value_length, rest)) = take_varint(rest)? else { return Ok(None) };

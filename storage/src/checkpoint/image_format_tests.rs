@@ -64,10 +64,10 @@ fn images_have_the_bytes_of_the_samples() {
         builder.finish().1.to_vec()
     };
     let written = [
-        ("version 2", image(|_| {})),
-        ("version 2, a value in parts", image(|builder| builder.push_more(b"key", Some(300), b"more"))),
+        ("one key", image(|_| {})),
+        ("a value in parts", image(|builder| builder.push_more(b"key", Some(300), b"more"))),
         (
-            "version 3",
+            "two databases",
             image(|builder| {
                 builder.select(DatabaseId(9));
                 builder.push(b"other", None, b"");
@@ -78,12 +78,11 @@ fn images_have_the_bytes_of_the_samples() {
 }
 
 #[test]
-fn images_that_are_no_longer_written_like_this_are_read() {
-    let samples = samples::read("image-older");
-    assert_eq!(decoded(&samples["version 1"]).unwrap(), [(b"key".to_vec(), Some(300), b"value".to_vec())]);
+fn a_compressed_image_is_read() {
+    let samples = samples::read("image-compressed");
     // Another version of the compression may write other bytes.
     let entry = (b"key".to_vec(), None, [[7; 100], [9; 100]].concat());
-    assert_eq!(decoded(&samples["version 2, compressed"]).unwrap(), std::slice::from_ref(&entry));
+    assert_eq!(decoded(&samples["compressed"]).unwrap(), std::slice::from_ref(&entry));
     assert_eq!(decoded(&encoded(std::slice::from_ref(&entry), Compression::Lz4)).unwrap(), [entry]);
 }
 
@@ -231,7 +230,6 @@ proptest! {
             last: true,
             stored_length: body.len() as u32,
             keys: 1,
-            version: IMAGE_FORMAT_VERSION,
             compressed: lz4,
             raw_length: body.len() as u32 + if lz4 { 40 } else { 0 },
             raw_offset: 0,

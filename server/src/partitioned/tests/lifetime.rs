@@ -163,18 +163,6 @@ fn late_requests_bring_nothing_of_a_deleted_set_back() {
 }
 
 #[test]
-fn parts_are_also_removed_from_masters_of_an_older_version() {
-    let (masters, directory) = (AllMasters::new(), Directory { parts: 2, ..Directory::new(SetId(8)) });
-    masters.are_old.set(true);
-    assert_eq!(wait(create_set(&masters, DatabaseId::ZERO, b"board", directory)), Ok(()));
-    assert_eq!(masters.client("DEL board").to_short_text(), "1");
-    let slot = SlotId::of_key(b"board");
-    assert_eq!(wait(delete_if_ended(&masters, slot, &[directory])), Ok(1));
-    let keys = [b"EXISTS".to_vec(), directory.open_key(0), directory.open_key(1), directory.id.set_key(slot)];
-    assert_eq!(masters.run(&keys), Answer::Integer(0));
-}
-
-#[test]
 fn one_search_through_a_slot_tells_which_of_its_sets_have_ended() {
     let masters = AllMasters::new();
     let sets = [0, 1, 2, 3].map(|id| Directory { parts: 2, ..Directory::new(SetId(id)) });

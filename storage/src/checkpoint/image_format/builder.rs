@@ -2,7 +2,7 @@
 
 use holdfast_ids::DatabaseId;
 
-use super::{CHUNK_RAW_TARGET, ChunkHeader, IMAGE_FORMAT_VERSION, ImageStamp, WITHOUT_DATABASES, put_entry};
+use super::{CHUNK_RAW_TARGET, ChunkHeader, ImageStamp, put_entry};
 
 /// Whether the bodies of chunks are compressed.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -42,8 +42,6 @@ pub struct ImageBuilder {
     keys: u64,
     /// The database of the next entries.
     database: DatabaseId,
-    /// The version of the next chunks.
-    version: u8,
     /// Bytes of chunks that were taken out of the builder.
     taken_bytes: u64,
 }
@@ -67,13 +65,13 @@ impl ImageBuilder {
         }
         self.chunks.clear();
         (self.next_index, self.raw_offset, self.keys, self.taken_bytes) = (0, 0, 0, 0);
-        (self.database, self.version) = (DatabaseId::ZERO, WITHOUT_DATABASES);
+        self.database = DatabaseId::ZERO;
     }
 
     /// Sets the database of the keys that are pushed from now on; at first it is database 0.
     pub fn select(&mut self, database: DatabaseId) {
         if database != self.database {
-            (self.database, self.version) = (database, IMAGE_FORMAT_VERSION);
+            self.database = database;
             put_entry(&mut self.raw, &[database.0], None, &[], true);
         }
     }
@@ -155,7 +153,6 @@ impl ImageBuilder {
             last,
             stored_length: body.len() as u32,
             keys: if last { self.keys } else { 0 },
-            version: self.version,
             compressed,
             raw_length: raw.len() as u32,
             raw_offset: self.raw_offset,

@@ -87,9 +87,9 @@ impl ImageDecoder {
         let malformed =
             |rest: &[u8], what| ImageError::Entries { raw_offset: raw_end - rest.len() as u64, what };
         while !rest.is_empty() {
-            match take_entry(rest, header.version) {
+            match take_entry(rest) {
                 Ok(Some((entry, after))) => {
-                    match entry.names_database(header.version) {
+                    match entry.names_database() {
                         Some(database) => self.database = database,
                         None => {
                             self.keys += u64::from(!entry.is_more);
