@@ -216,7 +216,7 @@ fn fenced(node: &Arc<Node>, context: &mut DataContext<'_, '_>) -> CommandResult 
     let token = integer(arguments[2])?;
     let command = &arguments[3..];
     let (id, spec) = resolve(command)?;
-    let Handler::Data(run) = handler(id) else {
+    let (Handler::Data(run), false) = (handler(id), spec.has(Flag::NoMulti)) else {
         let text = format!(
             "ERR HF.FENCED cannot run '{}': it only runs commands that work on their keys and do not wait",
             spec.name

@@ -152,10 +152,13 @@ pub fn command(
     {
         return Ok(moved);
     }
+    // Before any key is watched: nothing would end these watches.
+    keys::key_indexes(CommandId::Migrate, arguments)
+        .try_for_each(|index| whole(data.peek(arguments[index])).map(drop))?;
     let mut entries = Vec::new();
     for index in keys::key_indexes(CommandId::Migrate, arguments) {
         let key = arguments[index];
-        let value = whole(data.get(key))?;
+        let value = data.get(key);
         let Some(payload) = value.and_then(|value| redis_payload::write(value, data.now_ms())) else {
             continue;
         };

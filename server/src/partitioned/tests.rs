@@ -606,3 +606,21 @@ fn other_nodes_may_ask_for_several_parts_at_once_when_all_of_them_are_open_and_h
         .set_move_state(directory.slot(1), holdfast_storage::slots::MoveState::Arriving);
     assert!(client.call(&count).starts_with("TRYAGAIN"));
 }
+
+#[test]
+fn commands_that_refuse_a_partitioned_set_say_why_and_leave_nothing_behind() {
+    let cluster = TestNode::cluster();
+    let (mut client, slot) = (cluster.client(), SlotId::of_key(b"a"));
+    let mut scratch = holdfast_storage::slots::Scratch::default();
+    let mut data = cluster.node.store.lock(&[slot], 1, &mut scratch);
+    let member = Directory::new(SetId(1)).to_member();
+    let entries = [(crate::partitioned_set::DIRECTORY_SCORE, member[..].into())].into_iter().collect();
+    data.mutate(&holdfast_storage::mutation::Mutation::SortedSetAdd { key: b"{a}set"[..].into(), entries });
+    data.commit().unwrap();
+    client.call("SET {a}other 1");
+    let refusal = client.call("MIGRATE 127.0.0.1 1  0 10 KEYS {a}other {a}set");
+    assert!(refusal.contains("partitioned sorted set"), "{refusal}");
+    assert!(cluster.node.store.slots().with(slot, |slot| !slot.may_have_watchers()));
+    let refusal = client.call("HF.FENCED {a}lock 1 HF.ZPARTITION {a}new");
+    assert!(refusal.contains("cannot run 'hf.zpartition'"), "{refusal}");
+}

@@ -417,7 +417,7 @@ mod tests {
         }
         assert!(matches!(refused(&whole[..40]), DataDirError::Damaged { .. }));
         assert!(matches!(refused(b""), DataDirError::Damaged { .. }));
-        let mut newer = whole;
+        let mut newer = whole.clone();
         newer[VERSION].copy_from_slice(&2u16.to_le_bytes());
         let crc = crc32fast::hash(&newer[..CRC.start]);
         newer[CRC].copy_from_slice(&crc.to_le_bytes());

@@ -455,7 +455,7 @@ impl Slot {
     }
 
     /// Whether there may be such clients, in any database.
-    pub(super) fn may_have_watchers(&self) -> bool {
+    pub fn may_have_watchers(&self) -> bool {
         self.first.watchers.is_some() || self.others.is_some()
     }
 
