@@ -177,7 +177,11 @@ impl fmt::Display for Event {
                 write!(f, "Replica {node} asks to leave the in-sync set")
             }
             Self::ReplicaLeavesSet { node, why } => {
-                write!(f, "a replica lags: it is to leave the in-sync set replica={node} why={}", why.name())
+                write!(
+                    f,
+                    "a replica lags: it is to leave the in-sync set replica={node} why={:?}",
+                    why.name()
+                )
             }
             Self::ReplicaJoinsSet(node) => {
                 write!(f, "Replica {node} has caught up: it is to join the in-sync set")

@@ -54,6 +54,8 @@ pub struct Node {
     next_tick_ms: u64,
     pub settings: Settings,
     pub no_failover: bool,
+    /// It reports no positions, as a replica that has nothing of its shard yet.
+    pub has_no_log: bool,
     /// What its slots hold.
     pub contents: SlotContents,
 }
@@ -193,6 +195,7 @@ impl World {
             next_tick_ms: self.now_ms + self.rng.below(TICK_MS as usize) as u64,
             settings: Settings { node_timeout_ms: TIMEOUT_MS, ..Settings::default() },
             no_failover: false,
+            has_no_log: false,
             contents: SlotContents::default(),
         };
         self.nodes.insert(id, node);

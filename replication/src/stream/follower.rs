@@ -130,7 +130,7 @@ impl Follower {
             copy: None,
             applying: None,
             last_logged: None,
-            began_ms: platform::now_ms(),
+            failing_since_ms: None,
             failed_copies: 0,
         };
         Self { stop, task: platform::spawn(task.run()) }
@@ -163,8 +163,8 @@ struct FollowTask {
     applying: Option<Applying>,
     /// The error that was logged last. The same error is not logged again as a warning.
     last_logged: Option<String>,
-    /// When this node was told to follow this master.
-    began_ms: u64,
+    /// Since when the master has not been followed, after an error.
+    failing_since_ms: Option<u64>,
     /// Copies that have failed since the last one was complete.
     failed_copies: u32,
 }
@@ -251,11 +251,11 @@ impl FollowTask {
     }
 
     fn log_error(&mut self, error: &FollowError) {
-        /// The master may learn of its role this much later than its replica.
+        /// Master and replica may learn of new roles this much later than each other.
         const SETTLING_MS: u64 = 1000;
         let text = error.to_string();
-        let is_early =
-            matches!(error, FollowError::Peer(_)) && platform::now_ms() < self.began_ms + SETTLING_MS;
+        let since_ms = *self.failing_since_ms.get_or_insert_with(platform::now_ms);
+        let is_early = matches!(error, FollowError::Peer(_)) && platform::now_ms() < since_ms + SETTLING_MS;
         if is_early || self.last_logged.as_ref() == Some(&text) {
             tracing::debug!(master = %self.target.master, error = text, "the master is not followed");
         } else {
@@ -537,7 +537,7 @@ impl FollowTask {
             platform::spawn_blocking(move || store.mark_complete()).await??;
         }
         if self.copy.is_none() {
-            self.last_logged = None;
+            (self.last_logged, self.failing_since_ms) = (None, None);
             self.context.member.set_stream(true, 0);
             self.set_link_state(LinkState::Streaming);
         }

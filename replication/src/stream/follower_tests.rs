@@ -26,7 +26,7 @@ async fn an_error_about_data_that_were_replaced_does_not_count_for_the_new_data(
         copy: None,
         applying: None,
         last_logged: None,
-        began_ms: platform::now_ms(),
+        failing_since_ms: None,
         failed_copies: 0,
     };
     for how in ["truncated", "thrown away", "copied"] {

@@ -397,7 +397,7 @@ impl Cluster {
         if !(is_needed || is_changing) || !registry.nodes.keys().copied().any(lives) {
             return match departure.stage {
                 // That has taken a while, in which the other checks may have become untrue.
-                Stage::MovingVote => self.attempt(now_ms, departure, out),
+                Stage::MovingVote => departure.pause(now_ms),
                 _ => self.propose_departure(departure, out),
             };
         }

@@ -48,7 +48,8 @@ impl Cluster {
         self.routes_are_stale = true;
         self.was_member = self.was_member && same_cluster || self.is_in_shard_of_its_data();
         report_differences(&before, &registry, out);
-        if self.was_member && before.nodes.contains_key(&self.me) && !registry.nodes.contains_key(&self.me) {
+        let may_be_removed = self.was_member || self.is_resetting();
+        if may_be_removed && before.nodes.contains_key(&self.me) && !registry.nodes.contains_key(&self.me) {
             out.events.push(Event::Removed);
             self.start_again(out);
         }

@@ -153,6 +153,38 @@ fn the_only_voter_leaves_only_when_the_other_node_votes() {
 }
 
 #[test]
+fn a_node_is_forgotten_when_the_need_for_its_vote_ends_by_itself() {
+    for (master_or_replica, by) in [(cluster(3, 0), 3), (cluster(1, 2), 1)] {
+        let mut w = World::with(master_or_replica, 1);
+        w.propose(1, Change::UnassignSlots { slots: [slots(5461, 10_921)].into() });
+        w.run(100);
+        // Without connections no other voter counts, and no vote can move.
+        w.command(by, asked(forget(2, by)));
+        w.run(300);
+        assert!(w.answers.is_empty());
+        w.link_all();
+        w.run(300);
+        assert_eq!(w.answers, [Ok(())]);
+    }
+}
+
+#[test]
+fn a_replica_without_data_of_its_shard_has_left_when_a_later_leader_commits_the_change() {
+    let mut w = three_and_three(1);
+    w.link_all();
+    w.kill(6);
+    w.nodes.get_mut(&node_id(6)).unwrap().has_no_log = true;
+    w.start(6);
+    w.run(1000);
+    w.proposals_fail_with = Some(ProposalError::OutcomeUnknown("its leader has died".into()));
+    w.command(6, asked(RESET));
+    w.run(200);
+    w.propose(1, crate::departure::removal(w.registry(1), node_id(6)));
+    w.run(500);
+    assert_eq!(w.answers, [Ok(())]);
+}
+
+#[test]
 fn a_node_that_stops_is_answered_when_another_one_has_its_vote() {
     let mut w = three_machines(1);
     assert_eq!(answer(&mut w, 2, Ask::PassVoteOn), Ok(()));

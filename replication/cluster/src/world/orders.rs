@@ -82,7 +82,9 @@ impl World {
             }
             Work::CloseSlots => Done::SlotsClosed(self.nodes[&id].contents),
             Work::AskWhetherForgotten => {
-                Done::Forgotten(!self.groups[&group].registry.nodes.contains_key(&id))
+                // As the real one, it asks only while its own registry has it.
+                let has_it = |registry: &Registry| registry.nodes.contains_key(&id);
+                Done::Forgotten(has_it(&self.nodes[&id].applied) && !has_it(&self.groups[&group].registry))
             }
         }
     }

@@ -160,7 +160,7 @@ impl World {
         // A node that has started again counts as a member of the shard whose log it has, until it is told
         // its role.
         let shard = node.role.map_or(node.positions.shard, |(shard, ..)| shard);
-        if shard == ShardId::default() {
+        if shard == ShardId::default() || node.has_no_log {
             return;
         }
         let stream_down_ms = match node.role {
