@@ -154,9 +154,9 @@ fn the_only_voter_leaves_only_when_the_other_node_votes() {
 
 #[test]
 fn a_node_is_forgotten_when_the_need_for_its_vote_ends_by_itself() {
-    for (master_or_replica, by) in [(cluster(3, 0), 3), (cluster(1, 2), 1)] {
+    for (master_or_replica, by) in [(cluster(5, 0), 3), (cluster(1, 4), 1)] {
         let mut w = World::with(master_or_replica, 1);
-        w.propose(1, Change::UnassignSlots { slots: [slots(5461, 10_921)].into() });
+        w.propose(1, Change::UnassignSlots { slots: [slots(3276, 6551)].into() });
         w.run(100);
         // Without connections no other voter counts, and no vote can move.
         w.command(by, asked(forget(2, by)));
