@@ -1,6 +1,8 @@
 //! What the server, and nodes that move slots, ask of the driver.
 
-use holdfast_cluster::asks::{Ask, AskError, ProposalError};
+use std::collections::BTreeMap;
+
+use holdfast_cluster::asks::{self, Ask, AskError, ProposalError, Ticket};
 use holdfast_cluster::change::{NodeAddress, Outcome};
 use holdfast_cluster::interface::Settings;
 use tokio::sync::{mpsc, oneshot};
@@ -138,4 +140,28 @@ async fn answer_of(
 ) -> Result<Outcome, RequestFailure> {
     // Without an answer the driver has stopped while it worked on the request.
     answered.await.unwrap_or_else(|_| Err(RequestFailure::OutcomeUnknown(STOPPING.into())))
+}
+
+/// Those who wait for an answer of the core.
+#[derive(Default)]
+pub struct Askers {
+    waiting: BTreeMap<Ticket, Answer>,
+    tickets_given: u64,
+}
+
+impl Askers {
+    /// Adds one, and returns the ticket by which the core knows it.
+    pub fn add(&mut self, answer: Answer) -> Ticket {
+        self.tickets_given += 1;
+        self.waiting.insert(Ticket(self.tickets_given), answer);
+        Ticket(self.tickets_given)
+    }
+
+    /// Gives one its answer.
+    pub fn answer(&mut self, ticket: Ticket, answer: asks::Answer) {
+        if let Some(asker) = self.waiting.remove(&ticket) {
+            // It may have given up waiting.
+            asker.send(answer.map_err(RequestFailure::from)).ok();
+        }
+    }
 }

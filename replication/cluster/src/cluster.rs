@@ -25,6 +25,7 @@ use crate::rebalance::Rebalance;
 use crate::registry::Registry;
 use crate::replica_migration::ReplicaMigration;
 use crate::slot_balance::SlotBalance;
+use crate::under_way::{ClosedSlots, Departure, InSyncSet, Membership};
 use crate::view::{DownReason, Liveness, Routes, View};
 
 mod addresses;
@@ -82,10 +83,10 @@ pub struct Cluster {
     replica_side: ReplicaSide,
     master_side: MasterSide,
     forced_failover: ForcedFailover,
-    departures: Vec<departures::Departure>,
-    membership: membership::Membership,
-    closed_slots: closed_slots::ClosedSlots,
-    in_sync_set: in_sync_set::InSyncSet,
+    departures: Vec<Departure>,
+    membership: Membership,
+    closed_slots: ClosedSlots,
+    in_sync_set: InSyncSet,
     /// Counts from a random number, so that work for an earlier core of this process matches none of this
     /// one.
     last_job: Job,
@@ -169,9 +170,9 @@ impl Cluster {
             master_side: MasterSide::default(),
             forced_failover: ForcedFailover::default(),
             departures: Vec::new(),
-            membership: membership::Membership::default(),
-            closed_slots: closed_slots::ClosedSlots::default(),
-            in_sync_set: in_sync_set::InSyncSet::default(),
+            membership: Membership::default(),
+            closed_slots: ClosedSlots::default(),
+            in_sync_set: InSyncSet::default(),
             last_job: Job(seed),
             proposed_for: BTreeMap::new(),
             meeting_for: Vec::new(),

@@ -157,6 +157,8 @@ pub mod orders;
 pub mod events;
 /// The inputs, outputs and settings of the core.
 pub mod interface;
+/// What the core has begun and not finished.
+mod under_way;
 /// `Cluster::step(now, Input) → Outputs`.
 pub mod cluster;
 

@@ -66,6 +66,12 @@ pub struct Registry {
     pub standbys: Option<BTreeSet<NodeId>>,
 }
 
+/// A shard, and its register as a proposer has seen it.
+struct ShardState<'a> {
+    shard: ShardId,
+    expected: &'a Expected,
+}
+
 impl Registry {
     /// Whether [`Change::Found`] has been applied. A joining node starts with a registry without it.
     pub fn is_founded(&self) -> bool {
@@ -140,8 +146,8 @@ impl Registry {
             Change::AssignSlots { node, slots } => self.assign(*node, slots),
             Change::UnassignSlots { slots } => self.unassign(slots),
             Change::MoveSlots { slots, from, source, to, target } => {
-                let source = slots::ShardState { shard: *from, expected: source };
-                self.move_slots(slots, source, slots::ShardState { shard: *to, expected: target })
+                let source = ShardState { shard: *from, expected: source };
+                self.move_slots(slots, source, ShardState { shard: *to, expected: target })
             }
             Change::FlushSlots { node } => self.flush(*node),
             Change::Replicate { node, master, node_is_empty } => {

@@ -3,7 +3,7 @@
 //! stops this node: when the registry names another master, and on a member's verdict about its directory
 //! (`own_start.rs`). Its duties are listed in the documentation of [`holdfast_cluster`].
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use holdfast_cluster::message::Whereabouts;
 use holdfast_cluster::orders::{Done, Job};
 use holdfast_cluster::registry::Registry;
 use holdfast_cluster::view::View;
+use holdfast_ids::NodeId;
 use holdfast_storage::store::Store;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -29,7 +30,7 @@ use crate::metadata_group::{GroupState, MetadataGroup};
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 use crate::repair::source::members_to_ask;
-use crate::requests::{Request, RequestReceiver};
+use crate::requests::{Askers, Request, RequestReceiver};
 use crate::status::Status;
 use crate::stream::role::{RoleDone, RoleOrder};
 use crate::stream::shard_stream::ShardStream;
@@ -55,12 +56,23 @@ const SLOW_TICK_MS: u64 = 1000;
 /// The bus's thread is this late only when the whole process, or the machine, stood still.
 const STOOD_STILL_MS: u64 = 2000;
 
+/// A host name and bus port that are looked up because this node may be there. `None`: any member may be.
+type WantedHost = (Option<NodeId>, String, u16);
+
+/// The host names that are looked up.
+#[derive(Default)]
+struct LookUps {
+    under_way: BTreeSet<WantedHost>,
+    /// Names are looked up again at this time, if that is still needed.
+    next_ms: u64,
+}
+
 /// The result of a task that the driver started.
 enum TaskResult {
     /// Work that the core has ordered.
     Done(Job, Done),
     /// The addresses of a host where members may be.
-    LookedUp(addresses::WantedHost, io::Result<Vec<SocketAddr>>),
+    LookedUp(WantedHost, io::Result<Vec<SocketAddr>>),
 }
 
 /// The bus of one node.
@@ -76,7 +88,7 @@ pub struct Driver {
     links: Links,
     connection_events: mpsc::Receiver<ConnectionEvent>,
     requests: RequestReceiver,
-    askers: on_request::Askers,
+    askers: Askers,
     /// What copies the shard's log.
     stream: ShardStream,
     /// Reports of the task that makes this node master or replica.
@@ -88,7 +100,7 @@ pub struct Driver {
     remembered_logs: watch::Sender<RememberedLogs>,
     /// The data directory notes, or is about to, that this start is recorded.
     is_start_noted: bool,
-    look_ups: addresses::LookUps,
+    look_ups: LookUps,
     last_slow_tick_ms: u64,
     /// A hundred milliseconds after the last tick at the latest; earlier when the core asks for it.
     next_tick_ms: u64,

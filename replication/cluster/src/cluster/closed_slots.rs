@@ -4,29 +4,7 @@
 use crate::cluster::Cluster;
 use crate::interface::Outputs;
 use crate::orders::{Done, Job, Order, Work};
-
-/// Whether the core has had the slots closed.
-#[derive(Clone, Copy, Default, Debug)]
-pub(super) struct ClosedSlots {
-    /// [`Work::CloseSlots`] was ordered, and [`Order::OpenSlots`] not since.
-    is_ordered: bool,
-    to_join: ToJoin,
-}
-
-/// How far the slots are closed for joining another cluster.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-enum ToJoin {
-    #[default]
-    Open,
-    Closing(Job),
-    ClosedAndEmpty,
-}
-
-impl ClosedSlots {
-    pub(super) fn is_closing_to_join(&self, job: Job) -> bool {
-        self.to_join == ToJoin::Closing(job)
-    }
-}
+use crate::under_way::{ClosedSlots, ToJoin};
 
 impl Cluster {
     pub(super) fn close_slots(&mut self, out: &mut Outputs) -> Job {

@@ -22,6 +22,7 @@ use crate::departure::{can_be_made, has_everything, is_replica_in_sync, register
 use crate::interface::Outputs;
 use crate::orders::{Done, Job, Order, SlotContents, Work};
 use crate::registry::Registry;
+use crate::under_way::{Departure, Goal, Stage};
 use crate::view::Health;
 use crate::voters::{is_vote_needed, voters_without};
 
@@ -30,60 +31,6 @@ const PAUSE_MS: u64 = 50;
 /// For this time a departure waits for another member of the shard: to drop this replica from the in-sync
 /// set, or to say that it has the data.
 const MEMBER_PATIENCE_MS: u64 = 1000;
-
-/// Who leaves what.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Goal {
-    /// This node leaves its cluster. With `hard` it takes a new id.
-    Reset { hard: bool },
-    /// Another node leaves the cluster.
-    Forget { node: NodeId },
-    /// This node joins another shard, and keeps nothing of its data.
-    Replicate { master: NodeId, node_is_empty: bool },
-    /// This replica, which is about to stop, leaves the in-sync set.
-    LeaveInSyncSet,
-    /// This node, which is about to stop, gives up its vote.
-    PassVoteOn,
-}
-
-/// What a departure waits for.
-#[derive(Clone, Debug)]
-enum Stage {
-    /// The time of its next attempt.
-    Pause { until_ms: u64 },
-    /// The closed slots. `is_master` is what this node was before.
-    ClosingSlots { is_master: bool },
-    /// The answer of `asked`. `others` may have the data, too.
-    Probing { asked: NodeId, others: Vec<NodeId> },
-    /// That the metadata group can do without the vote.
-    MovingVote,
-    /// That the master has this replica dropped.
-    LeavingInSyncSet,
-    /// That another node has this one's vote.
-    PassingVote,
-    /// The outcome of the removal.
-    Removing,
-    /// Whether this node was forgotten and does not know it yet. If not, the reset ends with this error.
-    AskingWhetherForgotten(AskError),
-    /// That this node has founded a cluster of its own.
-    StartingAgain,
-}
-
-/// One departure under way.
-#[derive(Debug)]
-pub(super) struct Departure {
-    goal: Goal,
-    /// Who gets the answer; `None` when the core has begun it by itself.
-    ticket: Option<Ticket>,
-    since_ms: u64,
-    stage: Stage,
-    /// The work of the driver that it waits for.
-    job: Option<Job>,
-    /// The change by which this node is reset, as the register was before the checks.
-    removal: Option<Change>,
-    /// That change was proposed, and may still be made.
-    is_undecided: bool,
-}
 
 /// How a departure ends.
 enum End {

@@ -8,20 +8,11 @@ use crate::events::Event;
 use crate::in_sync::OutOfSyncReason;
 use crate::in_sync_keeper::InSyncChange;
 use crate::interface::Outputs;
-use crate::orders::{Job, Order, Work};
+use crate::orders::{Order, Work};
 
 /// A master drops a replica that lags only when it has had its lease without a break for this long: more than
 /// a lease outlasts a moment of connection.
 const STEADY_LEASE_MS: u64 = 2000;
-
-/// A master's changes of the in-sync set.
-#[derive(Clone, Copy, Default, Debug)]
-pub(super) struct InSyncSet {
-    /// A change that is proposed and not decided yet.
-    pub(super) proposal: Option<Job>,
-    /// When this node last was the master of slots without a lease.
-    without_lease_ms: u64,
-}
 
 impl Cluster {
     /// Has the next change planned, if this node may propose one.

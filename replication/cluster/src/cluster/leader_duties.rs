@@ -8,7 +8,6 @@ use alloc::vec::Vec;
 use holdfast_ids::{Epoch, NodeId, ShardId};
 
 use crate::change::Change;
-use crate::cluster::departures::Goal;
 use crate::cluster::{Cluster, detector};
 use crate::events::Event;
 use crate::in_sync::WriteAck;
@@ -22,6 +21,7 @@ use crate::rebalance::Rebalance;
 use crate::replica_migration::new_master_for;
 use crate::shard_register::{Pending, ShardRegister};
 use crate::slot_balance::SlotBalance;
+use crate::under_way::Goal;
 use crate::view::Health;
 use crate::voters::{desired_standbys, desired_voters};
 

@@ -9,30 +9,11 @@ use holdfast_ids::NodeId;
 use crate::asks::{AskError, ProposalError};
 use crate::change::Outcome;
 use crate::cluster::Cluster;
-use crate::cluster::closed_slots::ClosedSlots;
 use crate::events::Event;
 use crate::interface::{GroupPart, Outputs};
-use crate::orders::{Job, Order, Work};
+use crate::orders::{Order, Work};
 use crate::registry::Registry;
-
-/// What speaks for this node being in no cluster.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Membership {
-    pub(super) group: GroupPart,
-    outside_since_ms: Option<u64>,
-    leaderless_since_ms: Option<u64>,
-    /// Other members are being asked whether this node was forgotten.
-    pub(super) question: Option<Job>,
-    /// The driver was told to found a cluster, and has not answered yet.
-    is_founding: bool,
-}
-
-impl Default for Membership {
-    fn default() -> Self {
-        let group = GroupPart::HearsLeader;
-        Self { group, outside_since_ms: None, leaderless_since_ms: None, question: None, is_founding: false }
-    }
-}
+use crate::under_way::{ClosedSlots, Membership};
 
 /// Whether something has been so for longer than `ms`. `since_ms` keeps the time at which it began.
 fn lasts(is_so: bool, since_ms: &mut Option<u64>, now_ms: u64, ms: u64) -> bool {

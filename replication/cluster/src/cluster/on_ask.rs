@@ -5,10 +5,10 @@ use alloc::string::String;
 use crate::asks::{Answer, Ask, AskError, Ticket};
 use crate::change::{Change, Outcome, Refusal};
 use crate::cluster::Cluster;
-use crate::cluster::departures::Goal;
 use crate::events::Event;
 use crate::interface::Outputs;
 use crate::orders::{Done, Job, Order, Work};
+use crate::under_way::Goal;
 
 impl Cluster {
     pub(super) fn on_ask(&mut self, now_ms: u64, ticket: Ticket, ask: Ask, out: &mut Outputs) {

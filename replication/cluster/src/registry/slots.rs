@@ -7,11 +7,7 @@ use holdfast_ids::{NodeId, ShardId, SlotId, SlotRange};
 use super::Registry;
 use crate::change::{Expected, Outcome, Refusal};
 
-/// A shard, and its register as a proposer has seen it.
-pub(super) struct ShardState<'a> {
-    pub shard: ShardId,
-    pub expected: &'a Expected,
-}
+use super::ShardState;
 
 impl Registry {
     pub(super) fn assign(&mut self, node: NodeId, slots: &[SlotRange]) -> Result<Outcome, Refusal> {

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use holdfast_cluster::interface::Input;
 use holdfast_ids::NodeId;
 
-use super::{Driver, TaskResult};
+use super::{Driver, TaskResult, WantedHost};
 use crate::platform;
 use crate::requests::Announced;
 
@@ -19,17 +19,6 @@ const LOOK_UP_EVERY_MS: u64 = 2000;
 const ASKED_MAX: usize = 16;
 /// At most this many ports of members are tried at each host in `cluster-seeds`.
 const PORTS_MAX: usize = 4;
-
-/// A host name and bus port that are looked up because this node may be there. `None`: any member may be.
-pub(super) type WantedHost = (Option<NodeId>, String, u16);
-
-/// The host names that are looked up.
-#[derive(Default)]
-pub(super) struct LookUps {
-    under_way: BTreeSet<WantedHost>,
-    /// Names are looked up again at this time, if that is still needed.
-    next_ms: u64,
-}
 
 impl Driver {
     /// A member is said to be there, or has proved it.

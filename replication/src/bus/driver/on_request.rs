@@ -1,35 +1,10 @@
 //! Requests of the server and of other nodes' moves of slots.
 
-use std::collections::BTreeMap;
-
-use holdfast_cluster::asks::{self, Ticket};
 use holdfast_cluster::change::Outcome;
 use holdfast_cluster::interface::Input;
 
 use super::Driver;
-use crate::requests::{Answer, Request, RequestFailure};
-
-/// Those who wait for an answer of the core.
-#[derive(Default)]
-pub(super) struct Askers {
-    waiting: BTreeMap<Ticket, Answer>,
-    tickets_given: u64,
-}
-
-impl Askers {
-    fn add(&mut self, answer: Answer) -> Ticket {
-        self.tickets_given += 1;
-        self.waiting.insert(Ticket(self.tickets_given), answer);
-        Ticket(self.tickets_given)
-    }
-
-    pub(super) fn answer(&mut self, ticket: Ticket, answer: asks::Answer) {
-        if let Some(asker) = self.waiting.remove(&ticket) {
-            // It may have given up waiting.
-            asker.send(answer.map_err(RequestFailure::from)).ok();
-        }
-    }
-}
+use crate::requests::{Answer, Request};
 
 impl Driver {
     /// Carries out a request, or begins to.
