@@ -2,12 +2,10 @@
 
 use alloc::vec::Vec;
 
-use holdfast_ids::{NodeId, ShardId, SlotId, SlotRange};
+use holdfast_ids::{NodeId, SlotId, SlotRange};
 
-use super::Registry;
-use crate::change::{Expected, Outcome, Refusal};
-
-use super::ShardState;
+use super::{Registry, ShardState};
+use crate::change::{Outcome, Refusal};
 
 impl Registry {
     pub(super) fn assign(&mut self, node: NodeId, slots: &[SlotRange]) -> Result<Outcome, Refusal> {
