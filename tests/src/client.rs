@@ -169,6 +169,12 @@ impl Client {
         self.stream.get_ref().set_read_timeout(Some(patience)).expect("a timeout can be set");
     }
 
+    /// Ends the connection at once. Dropping the client may not: a process that another test is starting has
+    /// a copy of the socket for a moment.
+    pub fn disconnect(self) {
+        self.stream.get_ref().shutdown(std::net::Shutdown::Both).expect("the client is connected");
+    }
+
     /// Sends a command and waits for its reply.
     ///
     /// # Errors

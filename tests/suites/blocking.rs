@@ -286,7 +286,7 @@ fn an_element_that_comes_after_a_blocked_client_has_left_is_for_the_next_one() {
             if is_killed {
                 assert_eq!(adds_it.call(&["CLIENT", "KILL", "ID", &id]).integer(), 1);
             } else {
-                drop(leaves);
+                leaves.disconnect();
             }
             drop(adds_it.call(&adds.split(' ').collect::<Vec<_>>()));
             if !is_next_blocked {
