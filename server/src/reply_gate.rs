@@ -302,6 +302,11 @@ impl ReplyGate {
         }
     }
 
+    /// Whether a reply or a message waits for the log.
+    pub fn holds_something(&self) -> bool {
+        !self.held_outlets.borrow().is_empty() || !self.held_messages.borrow().is_empty()
+    }
+
     /// Closes all connections with held replies, without an answer: the log can never reach what these
     /// replies wait for.
     pub fn break_off_held(&self) {

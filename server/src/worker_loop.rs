@@ -69,7 +69,7 @@ async fn release_replies(worker: Rc<Worker>) {
     let wake = worker.gate.waker();
     let store = worker.node.store.clone();
     worker.gate.follow(store.log());
-    store.log().positions().subscribe({
+    let waiter = store.log().positions().subscribe_waiter({
         let wake = wake.clone();
         move || wake.notify_one()
     });
@@ -84,6 +84,7 @@ async fn release_replies(worker: Rc<Worker>) {
                 }
             }
         }
+        waiter.begin_waiting();
         let sent = worker.gate.flush(store.log(), worker.node.ack_level(), |publications| {
             let published: Vec<_> = publications.iter().map(|publication| &publication.published).collect();
             worker.node.deliver(&published);
@@ -93,6 +94,9 @@ async fn release_replies(worker: Rc<Worker>) {
                 }
             }
         });
+        if !worker.gate.holds_something() {
+            waiter.end_waiting();
+        }
         worker.node.stats.output_bytes.add(sent as u64);
         if store.log().is_poisoned() {
             worker.gate.break_off_held();

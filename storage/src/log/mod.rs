@@ -72,7 +72,7 @@ pub use format::{
     RecordKind, RecordView, SEGMENT_HEADER_SIZE, encode_record, finish_record, record_length, whole_records,
 };
 pub use open::Recovery;
-pub use positions::{AckLevel, Positions, ReplyPoint};
+pub use positions::{AckLevel, Positions, ReplyPoint, Waiter};
 pub use recovery::RecordVisitor;
 pub use reserve::LentReserve;
 pub use state::{Log, LogConfig, LogStats};

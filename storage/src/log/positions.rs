@@ -1,10 +1,12 @@
 //! How far the log is written, durable and committed. Any thread can read these positions, which are plain
 //! atomics. Code that waits for a position subscribes, and reads the position again when it is woken.
 
+use std::sync::Arc;
+
 use holdfast_ids::{CommitLimit, Lsn};
 
 use crate::platform::sabotage::{self, Switch};
-use crate::platform::sync::{AtomicU64, AtomicUsize, Ordering, RwLock};
+use crate::platform::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, RwLock};
 
 /// The part of the log that a reply shows, or a message tells of. It is sent when the log is safe up to
 /// `lsn`, and never once `era` is over ([`Positions::era`]).
@@ -30,6 +32,27 @@ pub enum AckLevel {
 
 type Subscriber = Box<dyn Fn() + Send + Sync>;
 
+/// A subscriber that sleeps through moves of the positions while it waits for none. Waking a thread costs
+/// about as much as a request.
+pub struct Waiter {
+    /// Only ever swapped: so either the thread that moves a position sees that the waiter waits, or the
+    /// waiter sees the new position.
+    is_waiting: AtomicBool,
+    wake: Subscriber,
+}
+
+impl Waiter {
+    /// The next move wakes the waiter. To be called before it reads the position that it waits for.
+    pub fn begin_waiting(&self) {
+        self.is_waiting.swap(true, Ordering::AcqRel);
+    }
+
+    /// Moves no longer wake the waiter. Returns whether they would have.
+    pub fn end_waiting(&self) -> bool {
+        self.is_waiting.swap(false, Ordering::AcqRel)
+    }
+}
+
 /// The positions of one log. The written and durable positions never go back, except in
 /// [`Positions::restart`].
 #[derive(Default)]
@@ -42,6 +65,7 @@ pub struct Positions {
     streams: AtomicUsize,
     subscribers: RwLock<Vec<Subscriber>>,
     written_subscribers: RwLock<Vec<Subscriber>>,
+    waiters: RwLock<Vec<Arc<Waiter>>>,
 }
 
 impl std::fmt::Debug for Positions {
@@ -99,6 +123,14 @@ impl Positions {
         self.subscribers.write().push(Box::new(wake));
     }
 
+    /// As [`Self::subscribe`], but a move calls `wake` only while the waiter waits. A new era and a failure
+    /// always do.
+    pub fn subscribe_waiter(&self, wake: impl Fn() + Send + Sync + 'static) -> Arc<Waiter> {
+        let waiter = Arc::new(Waiter { is_waiting: AtomicBool::new(false), wake: Box::new(wake) });
+        self.waiters.write().push(waiter.clone());
+        waiter
+    }
+
     /// Calls `wake` after every write, on the thread that wrote. For code that sends the log to replicas.
     pub fn subscribe_written(&self, wake: impl Fn() + Send + Sync + 'static) {
         self.written_subscribers.write().push(Box::new(wake));
@@ -142,7 +174,7 @@ impl Positions {
     /// Moves the durable position and wakes all subscribers.
     pub(super) fn set_durable(&self, lsn: Lsn) {
         self.durable.fetch_max(lsn.0, Ordering::AcqRel);
-        self.wake_all();
+        self.wake_after_move();
     }
 
     /// Sets which records count as committed, and wakes all subscribers if that has changed. Called by
@@ -156,7 +188,7 @@ impl Positions {
             (std::mem::replace(&mut *now, limit), until_now)
         };
         if before != limit {
-            self.wake_all();
+            self.wake_after_move();
         }
         until_now
     }
@@ -171,6 +203,12 @@ impl Positions {
     /// Wakes all subscribers, because something that they may wait for has changed. This includes a failure.
     pub fn wake_all(&self) {
         self.subscribers.read().iter().for_each(|wake| wake());
+        self.waiters.read().iter().for_each(|waiter| (waiter.wake)());
+    }
+
+    fn wake_after_move(&self) {
+        self.subscribers.read().iter().for_each(|wake| wake());
+        self.waiters.read().iter().filter(|waiter| waiter.end_waiting()).for_each(|waiter| (waiter.wake)());
     }
 
     /// Sets all positions after the log was opened, truncated or replaced.
@@ -187,7 +225,6 @@ impl Positions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Arc;
     use std::sync::atomic::AtomicUsize;
 
     #[test]
@@ -207,6 +244,27 @@ mod tests {
         positions.set_commit_limit(CommitLimit::Nothing);
         positions.set_commit_limit(CommitLimit::Nothing);
         assert_eq!(woken.load(Ordering::Relaxed), 3);
+    }
+
+    #[test]
+    fn a_move_wakes_only_a_waiter_that_waits_and_a_new_era_wakes_every_one() {
+        let positions = Positions::default();
+        let woken = Arc::new(AtomicUsize::new(0));
+        let waiter = positions.subscribe_waiter({
+            let woken = woken.clone();
+            move || {
+                woken.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+        positions.set_durable(Lsn(10));
+        positions.set_commit_limit(CommitLimit::Nothing);
+        assert_eq!(woken.load(Ordering::Relaxed), 0);
+        waiter.begin_waiting();
+        positions.set_durable(Lsn(20));
+        positions.set_durable(Lsn(30));
+        assert_eq!(woken.load(Ordering::Relaxed), 1);
+        positions.drop_waiting_replies();
+        assert_eq!(woken.load(Ordering::Relaxed), 2);
     }
 
     #[test]

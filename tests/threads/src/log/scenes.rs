@@ -108,7 +108,7 @@ pub fn a_waiting_thread_wakes_when_a_position_moves() {
     model.preemption_bound = Some(3);
     model.check(|| {
         let (positions, waker) = (Arc::new(Positions::default()), Arc::new(ThreadWaker::default()));
-        positions.subscribe({
+        let waiter = positions.subscribe_waiter({
             let waker = waker.clone();
             move || waker.request_sync()
         });
@@ -123,7 +123,11 @@ pub fn a_waiting_thread_wakes_when_a_position_moves() {
             })
         };
         positions.set_written(Lsn(5));
-        while positions.durable_lsn() < Lsn(5) || positions.committed_lsn() < Lsn(5) {
+        loop {
+            waiter.begin_waiting();
+            if positions.durable_lsn() >= Lsn(5) && positions.committed_lsn() >= Lsn(5) {
+                break;
+            }
             waker.wait(None);
         }
         syncer.join().expect("it ends");
