@@ -19,6 +19,8 @@ pub mod bus_settings;
 pub mod bus_address;
 /// How many files the process may have open.
 pub mod file_limit;
+/// Huge pages, only for a node with large data.
+mod huge_pages;
 /// Passwords: where requests and options contain them, and how they are hidden.
 pub mod secrets;
 

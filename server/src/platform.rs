@@ -120,6 +120,13 @@ pub fn resident_bytes() -> u64 {
     pages * rustix::param::page_size() as u64
 }
 
+/// Allows or forbids transparent huge pages for this process. Returns whether they were allowed before.
+pub fn allow_huge_pages(allow: bool) -> io::Result<bool> {
+    let were_forbidden = rustix::thread::transparent_huge_pages_are_disabled()?;
+    rustix::thread::disable_transparent_huge_pages(!allow)?;
+    Ok(!were_forbidden)
+}
+
 /// CPU time of the process so far, in seconds: system, user.
 pub fn cpu_seconds() -> (f64, f64) {
     cpu_seconds_in("/proc/self/stat")

@@ -24,8 +24,8 @@ use crate::systemd::Watchdog;
 use crate::tls::Tls;
 use crate::worker::Accepted;
 use crate::{
-    bus_address, bus_settings, file_limit, graceful_stop, housekeeping, listener, logging, platform, secrets,
-    systemd, worker_loop,
+    bus_address, bus_settings, file_limit, graceful_stop, housekeeping, huge_pages, listener, logging,
+    platform, secrets, systemd, worker_loop,
 };
 
 /// Connections of other nodes that may wait to be accepted.
@@ -83,6 +83,9 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
         );
     }
     file_limit::apply(&snapshot);
+    if let Err(error) = huge_pages::forbid_while_small() {
+        tracing::info!(%error, "huge pages are left as the system has set them");
+    }
     let (store, restart) =
         open_store(&snapshot).map_err(|error| refusal_text(Path::new(&snapshot.dir), &error))?;
     if let Some(why) = &restart.recovery.torn {

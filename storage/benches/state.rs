@@ -14,7 +14,7 @@ use holdfast_storage::types::Value;
 use holdfast_storage::types::value_format::{self, VALUE_FORMAT_VERSION};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: holdfast_storage::Allocator = holdfast_storage::Allocator;
 
 static VALUE: [u8; 100] = [b'v'; 100];
 /// Number of keys, or members of a collection, that the mutations are about.

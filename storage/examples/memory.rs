@@ -12,7 +12,7 @@ use holdfast_storage::mutation::{Expiry, ListEnd, Mutation, SmallList};
 use holdfast_storage::slots::Slots;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: holdfast_storage::Allocator = holdfast_storage::Allocator;
 
 const LOADS: [(&str, usize); 15] = [
     ("strings 16+100", 1_000_000),

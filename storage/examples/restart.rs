@@ -15,7 +15,7 @@ use holdfast_storage::slots::Scratch;
 use holdfast_storage::store::{Store, StoreConfig};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: holdfast_storage::Allocator = holdfast_storage::Allocator;
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

@@ -63,4 +63,5 @@ pub mod transfer;
 mod samples;
 
 pub use deferred_free::{deferred_free_counts, reset_deferred_free_counts};
+pub use platform::allocator::Allocator;
 pub use slot_moves::is_note;

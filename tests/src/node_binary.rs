@@ -1,7 +1,7 @@
 //! The program under test: `holdfast`, built with the tests, so that they can start it as a real process.
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: holdfast_storage::Allocator = holdfast_storage::Allocator;
 
 fn main() -> std::process::ExitCode {
     if std::env::var_os(holdfast_tests::process::DIE_WITH_STDIN).is_some() {

@@ -407,3 +407,52 @@ fn called_by_a_link_with_the_name_holdfast_server_the_program_is_a_node() {
         format!("holdfast {}\n", info(&mut client, "holdfast_version"))
     );
 }
+
+/// How often each worker thread of a process has gone to sleep.
+fn sleeps_of_workers(pid: u32) -> Vec<u64> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process runs");
+    let statuses =
+        threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("status")).ok());
+    let sleeps = |status: String| {
+        status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse().ok())
+    };
+    statuses.filter(|status| status.starts_with("Name:\tworker-")).filter_map(sleeps).collect()
+}
+
+#[test]
+fn a_commit_does_not_wake_workers_that_hold_no_reply() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(BINARY, directory.path(), &["--io-threads", "4", "--appendfsync", "always"]);
+    let mut client = node.client();
+    let before = sleeps_of_workers(node.pid());
+    let began = Instant::now();
+    for _ in 0..400 {
+        assert!(client.call(&["SET", "key", "value"]).is_ok());
+    }
+    // A worker's own timers wake it, too.
+    let allowed = 100 + began.elapsed().as_millis() as u64 / 100;
+    let after = sleeps_of_workers(node.pid());
+    let woken: Vec<_> = after.iter().zip(before).map(|(after, before)| after - before).collect();
+    assert_eq!(woken.iter().filter(|&&times| times < allowed).count(), 3, "{woken:?}");
+}
+
+#[test]
+fn only_a_large_node_may_use_huge_pages() {
+    let may_use_them = |process: &str| {
+        let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("the process runs");
+        status.contains("THP_enabled:\t1")
+    };
+    if !may_use_them("self") {
+        return eprintln!("this machine has no huge pages");
+    }
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(BINARY, directory.path(), &[]);
+    assert!(!may_use_them(&node.pid().to_string()));
+    // Memory that holds only zeros may never be touched.
+    let mut client = node.client();
+    client.call(&["SETRANGE", "zeros", "10000000", "x"]);
+    for number in 0..30 {
+        client.call(&["BITOP", "NOT", &format!("ones:{number}"), "zeros"]);
+    }
+    wait_until("huge pages are allowed", || may_use_them(&node.pid().to_string()));
+}

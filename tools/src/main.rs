@@ -1,7 +1,7 @@
 //! The `holdfast` command.
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: holdfast_storage::Allocator = holdfast_storage::Allocator;
 
 fn main() -> std::process::ExitCode {
     holdfast_tools::main()

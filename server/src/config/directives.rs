@@ -124,7 +124,6 @@ const fn text(name: &'static str, default: &'static str) -> Directive {
 
 const LOG_INSTEAD: &str = "the write-ahead log and checkpoints take the place of RDB and AOF files";
 const OWN_LAYOUT: &str = "holdfast chooses its memory layouts itself";
-const NO_FORK: &str = "holdfast never forks";
 const NO_LAZY: &str = "huge collections are always freed by a thread of their own, all else at once";
 const STREAMED: &str = "the shard's log is streamed: no backlog, no RDB transfer";
 const CLUSTER_SECRET: &str = "nodes authenticate with cluster-secret";
@@ -215,7 +214,7 @@ pub static DIRECTIVES: &[Directive] = &[
         .not_needed("systemd's OOMScoreAdjust= sets it"),
     row("oom-score-adj-values", ValueKind::Words, "0 200 800")
         .not_needed("systemd's OOMScoreAdjust= sets it"),
-    flag("disable-thp", "yes").fixed().not_needed(NO_FORK),
+    flag("disable-thp", "yes").fixed().not_needed("holdfast never forks; it uses huge pages from 256 MB on"),
     text("ignore-warnings", "").not_needed("there are no start-up warnings to ignore"),
     integer("hz", 0, i32::MAX as i64, "10"),
     flag("dynamic-hz", "yes").not_needed("background work adapts itself"),

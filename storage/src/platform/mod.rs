@@ -12,6 +12,8 @@ pub mod simulation;
 pub mod probe;
 /// Begins to write to the disk before a sync.
 mod write_out;
+/// The allocator.
+pub mod allocator;
 /// Wall clock and monotonic clock.
 pub mod clock;
 /// Files and directories.

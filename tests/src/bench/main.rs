@@ -53,7 +53,7 @@ use crate::sections::context::SectionContext;
 use crate::servers::{Kind, Launch, Server};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: holdfast_storage::Allocator = holdfast_storage::Allocator;
 
 fn main() -> ExitCode {
     // The measured node runs from this very binary, so that one `cargo run --release` builds everything that

@@ -1,0 +1,86 @@
+//! The allocator of every program that holds data: mimalloc.
+#![expect(
+    unsafe_code,
+    reason = "measured against the crate mimalloc, which asks for an alignment every time and so gets the next larger size class \
+              for a size that fits one exactly: a key of 16 with a value of 100 bytes took 154 bytes instead of 147"
+)]
+
+use std::alloc::{GlobalAlloc, Layout};
+
+use libmimalloc_sys::{
+    mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
+};
+
+/// Every block of mimalloc begins at a multiple of this, because every size class is a multiple of it.
+const WORD: usize = size_of::<usize>();
+
+/// For `#[global_allocator]`.
+pub struct Allocator;
+
+// SAFETY: mimalloc returns null or a block of at least the size that was asked for. An alignment above
+// `WORD` is asked for, and every block has any smaller one.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        let (size, align) = (layout.size(), layout.align());
+        // SAFETY: any size is allowed, and a layout's alignment is a power of two.
+        unsafe { if align <= WORD { mi_malloc(size) } else { mi_malloc_aligned(size, align) } }.cast()
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        let (size, align) = (layout.size(), layout.align());
+        // SAFETY: as in `alloc`.
+        unsafe { if align <= WORD { mi_zalloc(size) } else { mi_zalloc_aligned(size, align) } }.cast()
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        let (block, align) = (block.cast(), layout.align());
+        // SAFETY: the caller promises that the block is from this allocator, and still in use.
+        unsafe {
+            if align <= WORD { mi_realloc(block, size) } else { mi_realloc_aligned(block, size, align) }
+        }
+        .cast()
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
+        // SAFETY: as in `realloc`.
+        unsafe { mi_free(block.cast()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The addresses of many blocks that are in use at the same time, in ascending order.
+    fn addresses(size: usize, align: usize) -> Vec<usize> {
+        let layout = Layout::from_size_align(size, align).unwrap();
+        // SAFETY: the size is not zero.
+        let blocks: Vec<_> = (0..200).map(|_| unsafe { Allocator.alloc(layout) }).collect();
+        let mut addresses: Vec<_> = blocks.iter().map(|block| block.addr()).collect();
+        // SAFETY: each block is freed once, with its layout.
+        blocks.into_iter().for_each(|block| unsafe { Allocator.dealloc(block, layout) });
+        addresses.sort_unstable();
+        addresses
+    }
+
+    #[test]
+    fn a_size_that_fits_a_class_takes_no_more() {
+        for size in [48, 80, 96, 112, 160] {
+            let addresses = addresses(size, 8);
+            assert_eq!(addresses.windows(2).map(|pair| pair[1] - pair[0]).min(), Some(size));
+        }
+    }
+
+    #[test]
+    fn every_block_has_the_alignment_that_was_asked_for() {
+        for align in [1, 8, 16, 64, 4096] {
+            for size in [1, 7, 8, 24, 40, 100, 5000] {
+                assert!(addresses(size, align).iter().all(|address| address % align == 0), "{size}, {align}");
+            }
+        }
+    }
+}
