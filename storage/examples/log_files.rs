@@ -1,5 +1,5 @@
 //! The trial behind decision 0001: the same writes into 1, 64 and 16,384 log files.
-//! `cargo run --release -p holdfast-storage --example log_files -- [DIRECTORY]`
+//! `cargo run --profile dist -p holdfast-storage --example log_files -- [DIRECTORY]`
 //!
 //! Records of 100 bytes go to random slots, in groups as a busy node collects them. Each file that a group
 //! touches gets one `write`, and then one fdatasync, if the case has syncs: one after the other, or on 16

@@ -1,5 +1,5 @@
 //! Measures resident memory per key, and the longest pauses:
-//! `cargo run --release -p holdfast-storage --example memory`. Each load fills new slots in a process of its
+//! `cargo run --profile dist -p holdfast-storage --example memory`. Each load fills new slots in a process of its
 //! own, so that it does not use memory that another load has freed.
 
 #![allow(missing_docs, reason = "a measuring program")]

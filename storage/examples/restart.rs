@@ -1,5 +1,5 @@
 //! Measures how much memory a checkpoint needs, and how fast a store opens:
-//! `cargo run --release -p holdfast-storage --example restart -- [KEYS [UPDATES
+//! `cargo run --profile dist -p holdfast-storage --example restart -- [KEYS [UPDATES
 //! [DIRECTORY]]]`. It fills a store with keys of 16 and values of 100 bytes, takes a checkpoint, updates
 //! random keys, and opens the directory again in a process of its own, as after a kill.
 

@@ -8,7 +8,7 @@
 //! has run out.
 //!
 //! `cargo test -p holdfast-cluster --test slot_move_model -- --nocapture` prints the number of states. To
-//! search within other limits: `HOLDFAST_MODEL='writes=2 moves=2 crashes=2 …' cargo test --release …
+//! search within other limits: `HOLDFAST_MODEL='writes=2 moves=2 crashes=2 …' cargo test --profile dist …
 //! search_within_given_limits`; see [`search_within_given_limits`].
 
 use std::collections::HashSet;

@@ -136,7 +136,7 @@ fn cpu(counted: &Traffic, nodes: usize) -> String {
 
 /// Runs this program.
 const COMMAND: &str =
-    "cargo run --release -p holdfast-replication --features simulation --example gossip-scale";
+    "cargo run --profile dist -p holdfast-replication --features simulation --example gossip-scale";
 
 const HEAD: &str = "\
 # Gossip and failure detection, from 6 to 1,000 nodes
