@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use holdfast_cluster::view::Owner;
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_storage::expiry;
-use holdfast_storage::keyspace::ExpiredFields;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::repair::sources::no_source;
 use holdfast_storage::slots::Scratch;
@@ -79,9 +78,8 @@ fn expire_for_a_while(node: &Node, scratch: &mut Scratch, first: u16, due: &mut 
             node.stats.expired_keys.add(due.len() as u64);
             let mut due_fields = Vec::new();
             data.take_expired_fields(id, FIELD_BATCH, &mut due_fields);
-            for ExpiredFields { key, fields } in &due_fields {
-                let fields = fields.iter().map(|field| (&**field).into()).collect();
-                data.mutate(&Mutation::FieldsExpired { key: (&**key).into(), fields });
+            for expired in &due_fields {
+                data.mutate(&expired.deletion());
             }
             let is_more_due = data.visit(id, |keys| keys.is_due(now_ms));
             // A client that is blocked in XREADGROUP is notified when its stream has expired.

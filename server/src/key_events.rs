@@ -37,6 +37,8 @@ struct State {
     sorted_set_event: &'static str,
     /// The present command sets fields of a hash, and they expire when they did before.
     keeps_expiry: bool,
+    /// Whether the command is XGROUP SETID.
+    sets_group_id: bool,
     events: Vec<Event>,
     /// How many of `events` come from commands before the present one.
     earlier: usize,
@@ -92,6 +94,8 @@ impl KeyEventListener for Recorder {
         let mut state = self.state.borrow_mut();
         state.command = request.first().and_then(|name| CommandId::lookup(name));
         state.earlier = state.events.len();
+        state.sets_group_id =
+            state.command == Some(CommandId::Xgroup) && request.get(1).is_some_and(|word| is(word, "SETID"));
         state.sorted_set_event = state.command.map_or("zadd", |id| sorted_set_event(id, request));
         state.keeps_expiry = match state.command {
             Some(CommandId::Hincrby | CommandId::Hincrbyfloat) => true,
@@ -227,6 +231,7 @@ impl Recorder {
             Mutation::StreamDelete { .. } => ('t', "xdel"),
             Mutation::StreamTrim { .. } => ('t', "xtrim"),
             Mutation::StreamSet { .. } if command == Some(CommandId::Xsetid) => ('t', "xsetid"),
+            Mutation::GroupSet { .. } if state.sets_group_id => ('t', "xgroup-setid"),
             Mutation::GroupSet { .. } if command == Some(CommandId::Xgroup) => ('t', "xgroup-create"),
             Mutation::GroupDelete { .. } => ('t', "xgroup-destroy"),
             Mutation::ConsumerSet { .. } => ('t', "xgroup-createconsumer"),
@@ -235,6 +240,10 @@ impl Recorder {
             | Mutation::GroupSet { .. }
             | Mutation::Deliver { .. }
             | Mutation::Claim { .. }
+            | Mutation::Release { .. }
+            | Mutation::IdempotencySet { .. }
+            | Mutation::IdempotencyAdd { .. }
+            | Mutation::IdempotencyExpired { .. }
             | Mutation::Acknowledge { .. }
             | Mutation::RestoreMore { .. }
             | Mutation::Database { .. }

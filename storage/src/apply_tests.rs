@@ -255,6 +255,10 @@ proptest! {
         prop_assert_eq!((live.volatile_len(), live.memory), (volatile, memory));
         let mut due = Vec::new();
         live.collect_expired_fields(50, usize::MAX, &mut due);
-        prop_assert_eq!(due.iter().map(|due| due.fields.len()).sum::<usize>(), fields);
+        let count = |due: &crate::keyspace::ExpiredFields| match due.deletion() {
+            Mutation::FieldsExpired { fields, .. } => fields.len(),
+            _ => 0,
+        };
+        prop_assert_eq!(due.iter().map(count).sum::<usize>(), fields);
     }
 }

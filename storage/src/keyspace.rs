@@ -1,7 +1,7 @@
 //! The keys of one slot in one database: lookup, expiry, memory. Only `apply` changes them.
 
 use crate::deferred_free::{DEFER_BYTES_MIN, free_later, free_slot_later};
-use crate::mutation::Expiry;
+use crate::mutation::{Expiry, Mutation};
 use crate::types::entry::{Entry, HeaderValue};
 use crate::types::expiries::move_expiry;
 use crate::types::key_hash::hash_of;
@@ -18,19 +18,45 @@ pub struct Keyspace {
     /// `(expiry, hash of the key)` of every key that expires, soonest first.
     expiries: RankTree<(u64, u64)>,
     /// `(expiry, hash of the key)` for every hash with fields that expire, by its next field to expire,
-    /// soonest first. `None` until a field gets an expiry.
+    /// soonest first. The messages that a stream remembers count as its fields. `None` until a field gets an
+    /// expiry.
     field_expiries: Option<Box<RankTree<(u64, u64)>>>,
     /// Bytes of memory of the entries.
     pub(crate) memory: usize,
 }
 
-/// Fields of a hash whose expiry time has passed.
+/// Some or all of a value's parts whose expiry time has passed.
 #[derive(PartialEq, Eq, Debug)]
-pub struct ExpiredFields {
-    /// The hash's key.
-    pub key: Box<[u8]>,
-    /// Some or all of the hash's expired fields.
-    pub fields: Vec<Box<[u8]>>,
+pub enum ExpiredFields {
+    /// Fields of a hash.
+    Hash {
+        /// The hash's key.
+        key: Box<[u8]>,
+        /// Their names.
+        fields: Vec<Box<[u8]>>,
+    },
+    /// The oldest messages that a stream remembers.
+    Stream {
+        /// The stream's key.
+        key: Box<[u8]>,
+        /// Their number.
+        count: u64,
+    },
+}
+
+impl ExpiredFields {
+    /// The mutation that deletes them.
+    pub fn deletion(&self) -> Mutation<'_> {
+        match self {
+            Self::Hash { key, fields } => {
+                let fields = fields.iter().map(|field| (&**field).into()).collect();
+                Mutation::FieldsExpired { key: (&**key).into(), fields }
+            }
+            Self::Stream { key, count } => {
+                Mutation::IdempotencyExpired { key: (&**key).into(), count: *count }
+            }
+        }
+    }
 }
 
 fn is_live(entry: &Entry, now_ms: u64) -> bool {
@@ -89,7 +115,7 @@ impl Keyspace {
         self.expiries.len()
     }
 
-    /// Number of hashes with fields that expire.
+    /// Number of hashes with fields that expire, and of streams that remember messages.
     pub fn with_volatile_fields(&self) -> usize {
         self.field_expiries.as_ref().map_or(0, |expiries| expiries.len())
     }
@@ -194,6 +220,16 @@ impl Keyspace {
             let is_it =
                 |entry: &Entry| entry.next_field_expiry_ms() == Some(at_ms) && hash_of(entry.key()) == hash;
             let entry = self.keys.find(hash, is_it).expect("every indexed expiry belongs to a key");
+            if left == 0 {
+                return;
+            }
+            if let ValueRef::Stream(stream) = entry.value() {
+                let expiries = stream.idempotency().into_iter().flat_map(|known| known.expiries_ms());
+                let count = expiries.take(left).take_while(|at_ms| *at_ms <= now_ms).count();
+                left -= count;
+                out.push(ExpiredFields::Stream { key: entry.key().into(), count: count as u64 });
+                continue;
+            }
             let ValueRef::Hash(value) = entry.value() else { unreachable!("only hashes have fields") };
             let mut fields: Vec<Box<[u8]>> = Vec::new();
             for field in value.expired_fields(now_ms) {
@@ -206,7 +242,7 @@ impl Keyspace {
             if fields.is_empty() {
                 return;
             }
-            out.push(ExpiredFields { key: entry.key().into(), fields });
+            out.push(ExpiredFields::Hash { key: entry.key().into(), fields });
         }
     }
 

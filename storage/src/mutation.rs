@@ -207,6 +207,17 @@ mutations! {
         FieldsExpireAt { key: Bin<'a>, at_ms: u64, fields: SmallList<Bin<'a>> } = 37,
         /// Deletes these fields of a hash, because their expiry time had passed.
         FieldsExpired { key: Bin<'a>, fields: SmallList<Bin<'a>> } = 38,
+        /// Makes these entries pending for no consumer of the group, in this order. Each was delivered as
+        /// often as the number beside its ID says.
+        Release { key: Bin<'a>, group: Bin<'a>, entries: Vec<(StreamId, u32)> } = 39,
+        /// Sets for how many seconds the stream remembers messages, and how many of each producer. It forgets
+        /// all that it remembers now.
+        IdempotencySet { key: Bin<'a>, duration_s: u64, names_max: u64 } = 40,
+        /// The stream remembers from `at_ms` on that the producer's message with this name became the entry
+        /// `id`. It forgets the producer's oldest message if there are too many.
+        IdempotencyAdd { key: Bin<'a>, producer: Bin<'a>, name: Bin<'a>, id: StreamId, at_ms: u64 } = 41,
+        /// The stream forgets its oldest `count` messages, because their time had passed.
+        IdempotencyExpired { key: Bin<'a>, count: u64 } = 42,
     }
 }
 

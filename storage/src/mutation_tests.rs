@@ -82,6 +82,16 @@ fn one_of_each() -> Vec<Mutation<'static>> {
         },
         Mutation::FieldsExpireAt { key: key.clone(), at_ms: 1 << 40, fields: SmallList::one(value.clone()) },
         Mutation::FieldsExpired { key: key.clone(), fields: SmallList::of(vec![value.clone(), bin("")]) },
+        Mutation::Release { key: key.clone(), group: value.clone(), entries: vec![(ID, u32::MAX)] },
+        Mutation::IdempotencySet { key: key.clone(), duration_s: 100, names_max: 10_000 },
+        Mutation::IdempotencyAdd {
+            key: key.clone(),
+            producer: bin("p"),
+            name: value.clone(),
+            id: ID,
+            at_ms: 7,
+        },
+        Mutation::IdempotencyExpired { key: key.clone(), count: 3 },
         Mutation::Acknowledge { key, group: value, ids: vec![] },
     ]
 }

@@ -53,6 +53,15 @@ pub(crate) fn split_mutation(mutation: &Mutation<'_>, bytes_max: usize, each: Ea
                 each(&Mutation::Claim { key: borrowed(key), group, consumer, at_ms: *at_ms, entries });
             }
         }
+        Mutation::Release { group, entries, .. } => {
+            for entries in entries.chunks((part_bytes / OVERHEAD).max(1)) {
+                each(&Mutation::Release {
+                    key: borrowed(key),
+                    group: borrowed(group),
+                    entries: entries.to_vec(),
+                });
+            }
+        }
         Mutation::HashSet { pairs, .. } => {
             for pairs in groups(pairs, part_bytes, |(field, value)| field.len() + value.len() + OVERHEAD) {
                 let pairs = pairs.iter().map(|(field, value)| (borrowed(field), borrowed(value))).collect();
@@ -128,6 +137,9 @@ pub(crate) fn split_mutation(mutation: &Mutation<'_>, bytes_max: usize, each: Ea
         | Mutation::ConsumerSet { .. }
         | Mutation::ConsumerDelete { .. }
         | Mutation::Deliver { .. }
+        | Mutation::IdempotencySet { .. }
+        | Mutation::IdempotencyAdd { .. }
+        | Mutation::IdempotencyExpired { .. }
         | mutations_of!(Databases) => each(mutation),
     }
 }

@@ -141,6 +141,7 @@ fn keyspace_events_equal_those_of_redis() {
             "XADD x MAXLEN 1 2 f v",
             "XDEL x 2",
             "XGROUP CREATE x g $",
+            "XGROUP SETID x g $",
             "XGROUP CREATECONSUMER x g c",
             "XGROUP DELCONSUMER x g c",
             "XADD x 3-1 f v",

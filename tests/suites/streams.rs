@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use holdfast_tests::client::{Client, Reply};
-use holdfast_tests::cluster::{ClusterUnderTest, PATIENCE, Suite};
+use holdfast_tests::cluster::{ClusterUnderTest, PATIENCE, Suite, wait_for};
 use holdfast_tests::process::Node;
 use holdfast_tests::same_as_redis::assert_same_as_redis;
 
@@ -92,6 +92,44 @@ fn a_blocked_xreadgroup_gets_an_error_when_its_stream_or_group_is_removed() {
     }
 }
 
+#[test]
+fn a_blocked_reader_claims_an_entry_when_it_has_been_idle_long_enough() {
+    const HOUR: &str = "3600000";
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(SUITE.binary, directory.path(), &["--io-threads", "2"]);
+    let (mut other, mut reader) = (node.client(), node.client());
+    let read =
+        |idle_ms| ["XREADGROUP", "GROUP", "g", "c", "BLOCK", "0", "CLAIM", idle_ms, "STREAMS", "s", ">"];
+    other.call(&["XADD", "s", "1", "f", "v"]);
+    other.call(&["XGROUP", "CREATE", "s", "g", "0"]);
+    other.call(&["XREADGROUP", "GROUP", "g", "first", "STREAMS", "s", ">"]);
+    assert_eq!(ids_of(&reader.call(&read("50"))), ["1-0"]);
+    for change in ["XNACK s g FAIL IDS 1 1", "XCLAIM s g first 0 1 IDLE 3599950"] {
+        reader.send(&read(HOUR)).expect("sent");
+        wait_for("a blocked reader", PATIENCE, || (blocked_clients(&node) == 0).then(String::new));
+        other.call(&change.split(' ').collect::<Vec<_>>());
+        assert_eq!(ids_of(&reader.read().expect("an answer")), ["1-0"], "{change}");
+    }
+}
+
+#[test]
+fn a_stream_keeps_the_configured_retention_and_frees_expired_messages_by_itself() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(SUITE.binary, directory.path(), &["--stream-idmp-duration", "1"]);
+    let mut client = node.client();
+    assert!(client.call(&["CONFIG", "SET", "stream-idmp-maxsize", "7"]).is_ok());
+    for producer in 0..1000 {
+        client.call(&["XADD", "s", "IDMPAUTO", &producer.to_string(), "MAXLEN", "1", "*", "f", "v"]);
+    }
+    assert!(client.call(&["CONFIG", "SET", "stream-idmp-duration", "9000"]).is_ok());
+    wait_for("the expiry", PATIENCE, || {
+        let shown = client.call(&["XINFO", "STREAM", "s"]).array()[14..22].to_vec();
+        let figures: Vec<_> = shown.iter().skip(1).step_by(2).map(Reply::integer).collect();
+        (figures != [1, 7, 0, 0]).then(|| format!("{shown:?}"))
+    });
+    assert!(client.call(&["MEMORY", "USAGE", "s"]).integer() < 10_000);
+}
+
 fn blocked_clients(node: &Node) -> usize {
     let text = node.client().call(&["INFO", "clients"]).text();
     let line = text.lines().find_map(|line| line.strip_prefix("blocked_clients:"));
@@ -117,6 +155,9 @@ fn streams_and_their_groups_survive_a_crash() {
         "XTRIM s MAXLEN 990",
         "XCLAIM s g one 0 500 501",
         "XGROUP CREATECONSUMER s g three",
+        "XNACK s g FATAL IDS 2 21 20",
+        "XCFGSET s IDMP-DURATION 9000",
+        "XIDMPRECORD s producer message 30",
         "XSETID s 2000-5",
         "XGROUP CREATE s far 0 ENTRIESREAD 9223372036854775807",
         "XREADGROUP GROUP far c COUNT 1 STREAMS s >",
@@ -131,6 +172,7 @@ fn streams_and_their_groups_survive_a_crash() {
             "XINFO STREAM s FULL COUNT 0",
             "XPENDING s g - + 1000",
             "XRANGE s - +",
+            "XADD s IDMP producer message * f v",
             "DEBUG DIGEST",
         ]
         .map(|words| client.call(&words.split(' ').collect::<Vec<_>>()))
@@ -149,12 +191,13 @@ fn streams_and_their_groups_survive_a_crash() {
 }
 
 /// Removes times from a reply: the time since an entry was delivered, and when a consumer was last seen.
+/// Also the number of repeated messages, which is not logged either.
 fn without_times(reply: Reply) -> Reply {
     let Reply::Array(mut elements) = reply else { return reply };
     if let [Reply::Bulk(_), Reply::Bulk(_), Reply::Integer(idle), Reply::Integer(_)] = &mut *elements {
         *idle = 0;
     }
-    let is_time = |name: &Reply| ["seen-time", "active-time"].contains(&&*name.text());
+    let is_time = |name: &Reply| ["seen-time", "active-time", "iids-duplicates"].contains(&&*name.text());
     for index in 1..elements.len() {
         if matches!(elements[index - 1], Reply::Bulk(_)) && is_time(&elements[index - 1]) {
             elements[index] = Reply::Null;

@@ -16,6 +16,9 @@ pub type Take =
 /// See [`BlockingCommand::fix_arguments`].
 pub type FixArguments = fn(&LockedSlots<'_>, &mut [Box<[u8]>]);
 
+/// See [`BlockingCommand::ready_at_ms`].
+pub type ReadyAt = fn(&LockedSlots<'_>, Arguments<'_>, Option<&[u8]>) -> Option<u64>;
+
 /// A blocking command.
 #[derive(Debug)]
 pub struct BlockingCommand {
@@ -33,6 +36,9 @@ pub struct BlockingCommand {
     /// Replaces arguments that depend on the moment at which the wait begins, such as `$` for a stream's last
     /// ID.
     pub fix_arguments: Option<FixArguments>,
+    /// When the command's keys, or the given one, will have something to take even if they do not change, in
+    /// ms since 1970. The client runs its request again then.
+    pub ready_at_ms: Option<ReadyAt>,
 }
 
 /// The type of value that a blocking command waits for.
@@ -58,6 +64,7 @@ impl BlockingCommand {
             replies_with_element: false,
             destination: None,
             fix_arguments: None,
+            ready_at_ms: None,
         }
     }
 

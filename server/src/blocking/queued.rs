@@ -33,6 +33,8 @@ struct QueueEntry {
     command: &'static BlockingCommand,
     arguments: Arc<[Box<[u8]>]>,
     protocol: Protocol,
+    /// When the client runs its request again by itself; see [`BlockingCommand::ready_at_ms`].
+    ready_at_ms: Option<u64>,
     /// Between `serve` and `finish`: its reply, and how many nanoseconds it took to serve it.
     taken: Mutex<(Vec<u8>, u64)>,
 }
@@ -82,6 +84,11 @@ impl QueuedClient for QueueEntry {
             Ok(true) => {}
             Ok(false) => {
                 self.blocked.not_served();
+                let ready_at_ms = self.command.ready_at_ms.and_then(|ready| ready(data, &words, Some(key)));
+                if ready_at_ms.is_some_and(|at_ms| self.ready_at_ms.is_none_or(|known_ms| at_ms < known_ms)) {
+                    // The client would wake too late. It finds the new time when it runs its request again.
+                    self.blocked.recheck();
+                }
                 return Serving::Nothing;
             }
             Err(error) => {
@@ -115,6 +122,8 @@ pub struct BlockedRequest {
     database: DatabaseId,
     keys: Vec<Box<[u8]>>,
     queue_position: QueuePosition,
+    /// When the request is run again, on the monotonic clock.
+    again_at_ms: Option<u64>,
     roles: Option<Receiver<()>>,
     /// Whether the client gets the reply at all (CLIENT REPLY).
     pub is_wanted: bool,
@@ -166,6 +175,10 @@ impl BlockedRequest {
             .collect();
         keys.sort_unstable();
         keys.dedup();
+        let ready_at_ms = command.ready_at_ms.and_then(|ready| ready(data, words, None));
+        let again_at_ms = ready_at_ms.map(|at_ms| {
+            platform::monotonic_ms() + at_ms.saturating_sub(data.now_ms()).clamp(1, WAIT_MS_MAX)
+        });
         let (node, client, database) = (node.clone(), session.info.clone(), data.database());
         let entry: QueuedClientRef = Arc::new(QueueEntry {
             node: node.clone(),
@@ -175,6 +188,7 @@ impl BlockedRequest {
             command,
             arguments,
             protocol,
+            ready_at_ms,
             taken: Mutex::default(),
         });
         keys.iter().for_each(|key| data.enqueue_client(key, queue_position.number, &entry));
@@ -187,13 +201,14 @@ impl BlockedRequest {
             database,
             keys,
             queue_position,
+            again_at_ms,
             roles,
             is_wanted: true,
         }))
     }
 
     /// Waits for the client's answer. `None`: the request must be run again, because another node may serve
-    /// the slot by now, or this node has another role.
+    /// the slot by now, or this node has another role, or time alone has made something ready.
     pub async fn wait(&mut self) -> Option<Answer> {
         let mut left_ms = self
             .queue_position
@@ -201,6 +216,7 @@ impl BlockedRequest {
             .map(|deadline_ms| deadline_ms.saturating_sub(platform::monotonic_ms()));
         loop {
             let roles = self.roles.as_mut();
+            let again_ms = self.again_at_ms.map(|at_ms| at_ms.saturating_sub(platform::monotonic_ms()));
             tokio::select! {
                 biased;
                 answer = self.blocked.answered() => return answer,
@@ -208,6 +224,10 @@ impl BlockedRequest {
                     // If something is being taken for the client right now, it still gets that.
                     self.blocked.time_out();
                     left_ms = None;
+                }
+                () = platform::sleep_ms(again_ms.unwrap_or(0)), if again_ms.is_some() => {
+                    self.blocked.recheck();
+                    self.again_at_ms = None;
                 }
                 role_changed = role_changed(roles) => {
                     if !role_changed {

@@ -2,6 +2,7 @@
 //! can change while the server runs, and whether holdfast needs it.
 
 use holdfast_ids::DATABASE_COUNT_MAX;
+use holdfast_storage::types::stream::Retention;
 
 use super::settings::{
     AppendFsync, Config, EndpointType, LogFormat, LogLevel, MaxmemoryPolicy, TlsAuthClients, WriteAck,
@@ -293,6 +294,8 @@ pub static DIRECTIVES: &[Directive] = &[
     row("hll-sparse-max-bytes", ValueKind::Memory { min: 0, max: i64::MAX as u64 }, "3000"),
     row("stream-node-max-bytes", ValueKind::Memory { min: 0, max: i64::MAX as u64 }, "4096"),
     integer("stream-node-max-entries", 0, i64::MAX, "100"),
+    integer("stream-idmp-duration", 1, Retention::MAX.duration_s as i64, "100"),
+    integer("stream-idmp-maxsize", 1, Retention::MAX.names_max as i64, "100"),
     flag("activerehashing", "yes").not_needed(OWN_LAYOUT),
     flag("activedefrag", "no").not_needed(OWN_LAYOUT),
     memory("active-defrag-ignore-bytes", "104857600").not_needed(OWN_LAYOUT),

@@ -384,6 +384,11 @@ settings! {
     stream_node_max_bytes: i64 = "stream-node-max-bytes",
     /// Entries of a piece of a stream; 0 for any.
     stream_node_max_entries: i64 = "stream-node-max-entries",
+    /// Seconds for which a stream remembers a message of XADD … IDMP. A stream keeps the value of its first
+    /// such message, or of XCFGSET.
+    stream_idmp_duration: i64 = "stream-idmp-duration",
+    /// Most messages of one producer that a stream remembers. A stream keeps this value in the same way.
+    stream_idmp_maxsize: i64 = "stream-idmp-maxsize",
     /// Most memory for data, bytes; 0 for no limit.
     maxmemory: u64 = "maxmemory",
     /// Which keys are evicted when `maxmemory` is exceeded.
@@ -530,6 +535,8 @@ impl Config {
             (&limits::HLL_SPARSE_MAX_BYTES, self.hll_sparse_max_bytes),
             (&limits::STREAM_NODE_MAX_BYTES, self.stream_node_max_bytes),
             (&limits::STREAM_NODE_MAX_ENTRIES, self.stream_node_max_entries),
+            (&limits::STREAM_IDMP_DURATION, self.stream_idmp_duration),
+            (&limits::STREAM_IDMP_MAXSIZE, self.stream_idmp_maxsize),
             (&last_use::LFU_LOG_FACTOR, self.lfu_log_factor),
             (&last_use::LFU_DECAY_TIME, self.lfu_decay_time),
         ];

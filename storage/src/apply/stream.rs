@@ -6,7 +6,7 @@ use crate::mutation::Mutation;
 use crate::mutations_of;
 use crate::types::Stream;
 use crate::types::entry::HeaderValue;
-use crate::types::stream::StreamId;
+use crate::types::stream::{Retention, StreamId};
 
 /// Applies one mutation of a stream. Panics for any other mutation.
 pub(super) fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, ApplyError> {
@@ -64,6 +64,23 @@ pub(super) fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Appl
         Mutation::Acknowledge { key, group, ids } => change(keys, key, false, |stream| {
             stream.acknowledge(group, ids).map(all).ok_or(ApplyError::Missing("Acknowledge"))
         }),
+        Mutation::Release { key, group, entries } => change(keys, key, false, |stream| {
+            stream.release(group, entries).map(|()| all(entries.len())).ok_or(ApplyError::Missing("Release"))
+        }),
+        Mutation::IdempotencySet { key, duration_s, names_max } => change(keys, key, false, |stream| {
+            stream.set_retention(Retention { duration_s: *duration_s, names_max: *names_max });
+            Ok(Applied::ONE)
+        }),
+        Mutation::IdempotencyAdd { key, producer, name, id, at_ms } => change(keys, key, false, |stream| {
+            stream.remember(producer, name, *id, *at_ms).ok_or(ApplyError::Missing("IdempotencyAdd"))?;
+            Ok(Applied::ONE)
+        }),
+        Mutation::IdempotencyExpired { key, count } => {
+            change(keys, key, false, |stream| match stream.forget_oldest(*count) {
+                true => Ok(all(*count as usize)),
+                false => Err(ApplyError::Index("IdempotencyExpired")),
+            })
+        }
         mutations_of!(
             Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, List, Set, SortedSet
         ) => unreachable!("only mutations of streams come here"),

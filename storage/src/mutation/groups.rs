@@ -20,7 +20,8 @@ macro_rules! mutations_of {
     (SortedSet) => { $crate::mutations_of!(@ SortedSetAdd SortedSetRemove) };
     (Stream) => {
         $crate::mutations_of!(@ StreamAdd StreamDelete StreamTrim StreamSet GroupSet GroupDelete
-            ConsumerSet ConsumerDelete Deliver Claim Acknowledge)
+            ConsumerSet ConsumerDelete Deliver Claim Acknowledge Release
+            IdempotencySet IdempotencyAdd IdempotencyExpired)
     };
     (@ $($name:ident)+) => { $($crate::mutation::Mutation::$name { .. })|+ };
     ($first:ident, $($more:ident),+) => { $crate::mutations_of!($first) $(| $crate::mutations_of!($more))+ };

@@ -15,6 +15,7 @@
 //!
 //! Parts in [] exist since type 19 (Redis 7.0), parts in {} since type 21 (7.2). Flag 1 marks a deleted
 //! entry. Streams are written as type 15. The reader estimates what this type does not have, as Redis does.
+//! The type has no place for the messages that a stream remembers, nor for entries without a consumer.
 
 use std::borrow::Cow;
 
@@ -161,7 +162,10 @@ pub fn write(stream: &Stream, writer: &mut Writer) {
     writer.number(stream.groups().len() as u64);
     for (name, group) in stream.groups() {
         writer.string(name);
-        write_group(group, writer);
+        match group.released_len() {
+            0 => write_group(group, writer),
+            _ => write_group(&group.without_released(), writer),
+        }
     }
 }
 
@@ -229,7 +233,7 @@ fn write_group(group: &Group, writer: &mut Writer) {
     for pending in group.pending_from(StreamId::MIN) {
         write_whole_id(pending.id, writer);
         writer.word(pending.delivered_ms);
-        writer.number(pending.count.into());
+        writer.number(pending.shown_count() as u64);
     }
     writer.number(group.consumers().len() as u64);
     for consumer in group.consumers() {

@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use crate::mutation::Mutation;
 use crate::mutations_of;
-use crate::types::stream::items::GroupItems;
-use crate::types::stream::{Group, Node, Stream, StreamId};
+use crate::types::stream::items::{GroupItems, message_item};
+use crate::types::stream::{Group, Node, Remembered, Stream, StreamId};
 use crate::types::value_format::PartWriter;
 
 /// Entries are copied node by node. A node that is about to change is kept as it was.
 pub(super) struct StreamWalk {
-    /// The stream's counters, encoded as an item; `None` once they are copied.
-    counters: Option<Vec<u8>>,
+    /// The stream's counters and its retention, encoded as items.
+    head: VecDeque<Vec<u8>>,
+    /// The messages that the stream remembered when the copy of this value began.
+    messages: VecDeque<Remembered>,
     /// The groups as they were when the copy of this value began.
     groups: VecDeque<GroupItems<Group>>,
     /// The last entry that belongs to the copy; later ones are new.
@@ -26,17 +28,20 @@ pub(super) struct StreamWalk {
 
 impl StreamWalk {
     pub(super) fn of(stream: &Stream) -> Self {
-        let counters = Some(stream.counters_item());
+        let head = [stream.counters_item()].into_iter().chain(stream.retention_item()).collect();
+        let messages = stream.messages().cloned().collect();
         // Cloning the groups is fast, because it copies memory in large blocks. Encoding them as items is
         // done in steps.
         let groups = stream.groups().map(|(name, group)| GroupItems::new(name, group.clone())).collect();
         let end = stream.last_entry_id();
-        Self { counters, groups, end, after: None, kept: BTreeMap::new(), only_kept: false }
+        Self { head, messages, groups, end, after: None, kept: BTreeMap::new(), only_kept: false }
     }
 
     pub(super) fn step(&mut self, stream: Option<&Stream>, budget: usize, part: &mut PartWriter) -> bool {
         while part.len() < budget {
-            if let Some(item) = self.counters.take() {
+            if let Some(item) =
+                self.head.pop_front().or_else(|| self.messages.pop_front().as_ref().map(message_item))
+            {
                 part.item(&[&item]);
                 continue;
             }
@@ -87,13 +92,17 @@ impl StreamWalk {
             }
             // They add entries behind the end of the copy.
             Mutation::StreamAdd { .. } | Mutation::RestoreMore { .. } => {}
-            // The groups were cloned when the copy began.
+            // The groups and messages were cloned when the copy began.
             Mutation::GroupSet { .. }
             | Mutation::GroupDelete { .. }
             | Mutation::ConsumerSet { .. }
             | Mutation::ConsumerDelete { .. }
             | Mutation::Deliver { .. }
             | Mutation::Claim { .. }
+            | Mutation::Release { .. }
+            | Mutation::IdempotencySet { .. }
+            | Mutation::IdempotencyAdd { .. }
+            | Mutation::IdempotencyExpired { .. }
             | Mutation::Acknowledge { .. } => {}
             mutations_of!(Replacing, Expiry, TwoKeys, Databases, String, Hash, List, Set, SortedSet) => {}
         }

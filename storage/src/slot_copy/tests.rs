@@ -66,7 +66,7 @@ fn any_of_stream(key: Bin<'static>, stream: &Stream, rng: &mut fastrand::Rng) ->
     let any = |rng: &mut fastrand::Rng| StreamId { ms: rng.u64(..=last.ms + 1), seq: rng.u64(..3) };
     let (group, consumer) = (bytes(*rng.choice(&["one", "two"]).unwrap()), bytes("consumer"));
     let read = stream.group(&group).map(|group| group.last_id());
-    match rng.u32(..20) {
+    match rng.u32(..24) {
         0..8 => {
             let fields = SmallList::of(vec![(bytes("field"), bytes("new"))]);
             Mutation::StreamAdd { key, id: last.next().unwrap(), fields }
@@ -79,6 +79,14 @@ fn any_of_stream(key: Bin<'static>, stream: &Stream, rng: &mut fastrand::Rng) ->
             Mutation::Deliver { key, group, consumer, at_ms: 7, upto, entries_read: None }
         }
         18 if read.is_some() => Mutation::Acknowledge { key, group, ids: vec![any(rng), any(rng)] },
+        20 if read.is_some() => Mutation::Release { key, group, entries: vec![(any(rng), 1), (any(rng), 2)] },
+        21..24 if stream.idempotency().is_none() => {
+            Mutation::IdempotencySet { key, duration_s: 1, names_max: 3 }
+        }
+        21..24 => {
+            let name = bytes(rng.u8(..9).to_string());
+            Mutation::IdempotencyAdd { key, producer: group, name, id: last, at_ms: 7 }
+        }
         _ => Mutation::GroupDelete { key, group },
     }
 }

@@ -552,6 +552,10 @@ fn touch(watchers: &mut Watchers, mutation: &Mutation<'_>) {
         | Mutation::ConsumerDelete { key, .. }
         | Mutation::Deliver { key, .. }
         | Mutation::Claim { key, .. }
+        | Mutation::Release { key, .. }
+        | Mutation::IdempotencySet { key, .. }
+        | Mutation::IdempotencyAdd { key, .. }
+        | Mutation::IdempotencyExpired { key, .. }
         | Mutation::Acknowledge { key, .. } => watchers.touch_for_blocked(key),
         Mutation::StreamAdd { .. }
         | Mutation::StreamDelete { .. }

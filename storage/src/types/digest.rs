@@ -75,8 +75,8 @@ impl Mix {
     }
 }
 
-/// Digest of a stream: entries, counters, groups and their pending entries, but not when a consumer was last
-/// seen.
+/// Digest of a stream: entries, counters, groups and their pending entries, and remembered messages; but not
+/// when a consumer was last seen.
 fn of_stream(stream: &Stream) -> u64 {
     let Counters { last_id, added, max_deleted } = stream.counters();
     let mut mix = Mix(6).id(last_id).word(added).id(max_deleted);
@@ -88,8 +88,15 @@ fn of_stream(stream: &Stream) -> u64 {
         mix = group.consumers().fold(mix, |mix, consumer| mix.bytes(consumer.name()));
         for pending in group.pending_from(StreamId::MIN) {
             mix = mix.id(pending.id).word(pending.delivered_ms).word(pending.count.into());
-            mix = mix.bytes(pending.consumer.name());
+            mix = mix.bytes(pending.consumer_name());
         }
+        mix = group.released_from(0).fold(mix, |mix, pending| mix.id(pending.id));
+    }
+    if let Some(known) = stream.idempotency() {
+        mix = mix.word(known.retention().duration_s).word(known.retention().names_max).word(known.added());
+    }
+    for message in stream.messages() {
+        mix = mix.bytes(&message.producer).bytes(&message.name).id(message.id).word(message.at_ms);
     }
     mix.finish()
 }

@@ -250,12 +250,13 @@ impl Entry {
         bytes[Parts::of(bytes).expiry_at..].first_chunk().map(|at_ms| u64::from_le_bytes(*at_ms))
     }
 
-    /// The earliest expiry of a hash's fields, in ms since 1970; `None` when no field expires, or the value
-    /// is not a hash.
+    /// The earliest expiry of a hash's fields, or of the messages that a stream remembers, in ms since 1970;
+    /// `None` when the value has no such parts.
     pub(crate) fn next_field_expiry_ms(&self) -> Option<u64> {
         match self.0.view() {
             Kind::Large(block) => match block.header() {
                 HeaderValue::Hash(hash) => hash.next_expiry_ms(),
+                HeaderValue::Stream(stream) => stream.idempotency()?.expiries_ms().next(),
                 _ => None,
             },
             Kind::Small(_) => None,

@@ -1,5 +1,6 @@
 //! The sizes up to which a collection keeps its small form: Redis's options of the same names, one set per
 //! process. They change only how values are stored, so the members of a shard may have different ones.
+//! The defaults of a stream's retention are here, too: a stream that uses them logs them.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -50,6 +51,10 @@ pub static HLL_SPARSE_MAX_BYTES: Limit = Limit::new(3000);
 pub static STREAM_NODE_MAX_BYTES: Limit = Limit::new(4096);
 /// `stream-node-max-entries`; 0: no limit
 pub static STREAM_NODE_MAX_ENTRIES: Limit = Limit::new(100);
+/// `stream-idmp-duration`, seconds
+pub static STREAM_IDMP_DURATION: Limit = Limit::new(100);
+/// `stream-idmp-maxsize`
+pub static STREAM_IDMP_MAXSIZE: Limit = Limit::new(100);
 
 /// The limit with this name in redis.conf, or with the name that it had before Redis 7; `None` when there is
 /// none.

@@ -1,7 +1,7 @@
 //! Slots move by CLUSTER MIGRATESLOTS (Valkey 9) and CLUSTER MIGRATION (Redis 8.4).
 
 use holdfast_tests::background_writers::BackgroundWriters;
-use holdfast_tests::cluster::PATIENCE;
+use holdfast_tests::cluster::{PATIENCE, slot_of};
 use holdfast_tests::mixed_keys::{assert_all_there, connect, write};
 
 use crate::CLUSTER;
@@ -31,6 +31,23 @@ fn slots_move_under_load_without_errors_or_lost_writes() {
     cluster.wait_until_whole();
     cluster.assert_equal_digests();
     cluster.assert_no_errors_logged();
+}
+
+#[test]
+fn a_stream_knows_its_messages_after_its_slot_has_moved_and_on_the_new_replica() {
+    let cluster = CLUSTER.lend();
+    let slot = slot_of("orders");
+    let (from, to) = two_masters(&cluster, slot);
+    let add = ["XADD", "orders", "IDMP", "shop", "order 1", "*", "f", "v"];
+    assert!(cluster.ask(from, &["XGROUP", "CREATE", "orders", "g", "0", "MKSTREAM"]).is_ok());
+    assert!(cluster.ask(from, &["XCFGSET", "orders", "IDMP-DURATION", "9000"]).is_ok());
+    let id = cluster.ask(from, &add).text();
+    move_slots(&cluster, from, to, slot, slot);
+    assert_eq!(cluster.ask(to, &add).text(), id);
+    assert_eq!(cluster.ask(to, &["XLEN", "orders"]).integer(), 1);
+    cluster.wait_until_whole();
+    // The digest of a stream includes its messages.
+    cluster.assert_equal_digests();
 }
 
 #[test]

@@ -219,6 +219,17 @@ fn describe(mutation: &Mutation<'_>, full: bool) -> String {
             let claimed: Vec<StreamId> = entries.iter().map(|(id, _)| *id).collect();
             format!("{} {} {} {}", bin(key), bin(group), bin(consumer), ids(&claimed))
         }
+        Mutation::Release { key, group, entries } => {
+            let released: Vec<StreamId> = entries.iter().map(|(id, _)| *id).collect();
+            format!("{} {} {}", bin(key), bin(group), ids(&released))
+        }
+        Mutation::IdempotencySet { key, duration_s, names_max } => {
+            format!("{} for {duration_s} s, {names_max} of each producer", bin(key))
+        }
+        Mutation::IdempotencyAdd { key, producer, name, id, .. } => {
+            format!("{} {} {} is {id}", bin(key), bin(producer), bin(name))
+        }
+        Mutation::IdempotencyExpired { key, count } => format!("{} {count} messages", bin(key)),
         Mutation::Acknowledge { key, group, ids: done } => {
             format!("{} {} {}", bin(key), bin(group), ids(done))
         }

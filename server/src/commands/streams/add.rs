@@ -2,37 +2,41 @@
 
 use holdfast_storage::log::ELEMENT_BYTES_MAX;
 use holdfast_storage::mutation::Mutation;
-use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::limits::STREAM_NODE_MAX_ENTRIES;
 use holdfast_storage::types::stream::{Keep, StreamId};
 
-use super::delete::{self, References};
+use super::delete::{References, Trim};
+use super::idempotency::Message;
 use super::ids::{id, id_of_new, reply_id};
 use crate::command_table::arguments::{OptionReader, integer};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
 use crate::resp::Arguments;
 
-/// Which of the oldest entries to remove.
+/// The arguments of IDMP, or of IDMPAUTO, which has no name for the message.
 #[derive(Clone, Copy)]
-struct Trim {
-    keep: Keep,
-    /// With `~`: removes only whole nodes, and at most this many entries; 0 for any number.
-    nodes_up_to: Option<u64>,
-    references: References,
+struct Sender<'a> {
+    producer: &'a [u8],
+    name: Option<&'a [u8]>,
 }
 
-impl Trim {
-    /// Removes the entries. Returns how many it has removed.
-    fn apply(self, data: &mut LockedSlots<'_>, key: &[u8]) -> CommandResult<u64> {
-        let count = data.stream(key)?.map_or(0, |stream| stream.excess(self.keep, self.nodes_up_to));
-        delete::trim(data, key, self.references, count)
+impl<'a> Sender<'a> {
+    fn parse(options: &mut OptionReader<'a>, is_named: bool) -> CommandResult<Self> {
+        let producer = options.value()?;
+        let name = if is_named { Some(options.value()?) } else { None };
+        match (producer, name) {
+            ([], None) => Err(text("ERR syntax error, IDMPAUTO requires a non-empty producer ID")),
+            ([], Some(_)) => Err(text("ERR syntax error, IDMP requires a non-empty producer ID")),
+            (_, Some([])) => Err(text("ERR syntax error, IDMP requires a non-empty idempotent ID")),
+            _ => Ok(Self { producer, name }),
+        }
     }
 }
 
 /// The parsed arguments between the key and the ID of XADD, or after the key of XTRIM.
-struct TrimArguments {
+struct TrimArguments<'a> {
     trim: Option<Trim>,
+    sender: Option<Sender<'a>>,
     must_exist: bool,
     /// Index of the argument with XADD's ID.
     id_at: usize,
@@ -44,10 +48,10 @@ fn text(text: &'static str) -> CommandError {
     CommandError::Text(text.into())
 }
 
-impl TrimArguments {
-    fn parse(arguments: Arguments<'_>, adds: bool) -> CommandResult<Self> {
+impl<'a> TrimArguments<'a> {
+    fn parse(arguments: Arguments<'a>, adds: bool) -> CommandResult<Self> {
         let mut options = OptionReader::after(arguments, 2);
-        let (mut keep, mut is_approximate, mut limit) = (None, false, None);
+        let (mut keep, mut is_approximate, mut limit, mut sender) = (None, false, None, None);
         let (mut must_exist, mut id_at, mut references) = (false, arguments.len(), None);
         while let Some(word) = options.next_word() {
             if adds && word == b"*" {
@@ -56,6 +60,7 @@ impl TrimArguments {
             }
             let has_more = options.remaining() > 0;
             let (is_length, is_id) = (options.is("MAXLEN") && has_more, options.is("MINID") && has_more);
+            let is_named = options.is("IDMP") && options.remaining() > 1;
             if is_length || is_id {
                 if keep.is_some() {
                     return Err(text(
@@ -76,15 +81,23 @@ impl TrimArguments {
             } else if options.is("LIMIT") && has_more {
                 let value = u64::try_from(options.integer()?);
                 limit = Some(value.map_err(|_| text("ERR The LIMIT argument must be >= 0."))?);
-            } else if let Some(chosen) = References::of(word) {
-                if references.replace(chosen).is_some() {
-                    return Err(CommandError::Syntax);
+            } else if let (None, Some(chosen)) = (references, References::of(word)) {
+                references = Some(chosen);
+            } else if adds && (is_named || options.is("IDMPAUTO") && has_more) {
+                if sender.is_some() {
+                    return Err(text("ERR syntax error, IDMP/IDMPAUTO specified multiple times"));
                 }
+                sender = Some(Sender::parse(&mut options, is_named)?);
             } else if adds && options.is("NOMKSTREAM") {
                 must_exist = true;
             } else if adds {
                 id_at = options.position();
                 id_of_new(word)?;
+                if sender.is_some() {
+                    return Err(text(
+                        "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+                    ));
+                }
                 break;
             } else {
                 return Err(options.refuse());
@@ -96,7 +109,7 @@ impl TrimArguments {
                     Err(text("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"))
                 }
                 Some(0) if adds => Err(text(NOT_APPROXIMATE)),
-                _ if adds => Ok(Self { trim: None, must_exist, id_at }),
+                _ if adds => Ok(Self { trim: None, sender, must_exist, id_at }),
                 _ => Err(text("ERR syntax error, XTRIM must be called with a trimming strategy")),
             };
         };
@@ -109,17 +122,17 @@ impl TrimArguments {
             0 => 10_000,
             entries => (100 * entries).min(1_000_000),
         };
-        let nodes_up_to = is_approximate.then(|| limit.unwrap_or(usual));
+        let limit = is_approximate.then(|| limit.unwrap_or(usual));
         let references = references.unwrap_or(References::Keep);
-        Ok(Self { trim: Some(Trim { keep, nodes_up_to, references }), must_exist, id_at })
+        Ok(Self { trim: Some(Trim { keep, limit, references }), sender, must_exist, id_at })
     }
 }
 
-/// XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value
-/// [field value …]
+/// XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO pid|IDMP pid iid] [MAXLEN|MINID [=|~] threshold
+/// [LIMIT count]] *|id field value [field value …]
 pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let TrimArguments { trim, must_exist, id_at } = TrimArguments::parse(arguments, true)?;
+    let TrimArguments { trim, sender, must_exist, id_at } = TrimArguments::parse(arguments, true)?;
     let fields = arguments.get(id_at + 1..).unwrap_or_default();
     if fields.is_empty() || fields.len() % 2 == 1 {
         return Err(CommandError::wrong_arity(arguments));
@@ -132,6 +145,13 @@ pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     let stream = data.stream(key)?;
     if stream.is_none() && must_exist {
         reply.null();
+        return Ok(());
+    }
+    let message = sender.map(|Sender { producer, name }| Message::new(producer, name, fields)).transpose()?;
+    if let (Some(message), Some(stream)) = (&message, stream)
+        && let Some(id) = message.earlier_entry(stream, now_ms)
+    {
+        reply_id(reply, id);
         return Ok(());
     }
     let last_id = stream.map_or(StreamId::MIN, |stream| stream.counters().last_id);
@@ -152,7 +172,13 @@ pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Err(text("ERR Elements are too large to be stored"));
     }
     let fields = fields.chunks_exact(2).map(|pair| (pair[0].into(), pair[1].into())).collect();
-    data.mutate(&Mutation::StreamAdd { key: key.into(), id, fields });
+    let entry = Mutation::StreamAdd { key: key.into(), id, fields };
+    if let Some(message) = message {
+        let mutations: Vec<_> = [entry].into_iter().chain(message.remember(data, key, id)?).collect();
+        data.mutate_all(&mutations);
+    } else {
+        data.mutate(&entry);
+    }
     if let Some(trim) = trim {
         trim.apply(data, key)?;
     }

@@ -110,14 +110,14 @@ pub fn xclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
     let mut claims = Claims::default();
     let (start, mut shown) = (reply.begin_aggregate(), 0);
     for id in ids {
-        let known = group.pending(id).map(|pending| (pending.delivered_ms, pending.count));
-        let known = claims.entries.get(&id).map(|count| (at_ms, *count)).or(known);
+        let known = group.pending(id).map(|pending| (pending.is_idle(min_idle_ms, now_ms), pending.count));
+        let known = claims.entries.get(&id).map(|count| (now_ms - at_ms >= min_idle_ms, *count)).or(known);
         if stream.get(id).is_none() {
             claims.deleted.extend(known.map(|_| id));
             continue;
         }
         let delivered = match known {
-            Some((delivered_ms, _)) if now_ms.saturating_sub(delivered_ms) < min_idle_ms => continue,
+            Some((false, _)) => continue,
             Some((_, delivered)) => delivered,
             None if forces => 1,
             None => continue,
@@ -168,7 +168,7 @@ pub fn xautoclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
         if stream.get(found.id).is_none() {
             claims.deleted.push(found.id);
             left -= 1;
-        } else if now_ms.saturating_sub(found.delivered_ms) >= min_idle_ms {
+        } else if found.is_idle(min_idle_ms, now_ms) {
             let delivered = if only_ids { found.count } else { found.count.saturating_add(1) };
             claims.entries.insert(found.id, delivered);
             left -= 1;

@@ -2,6 +2,7 @@
 //! and trimming with the same options.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use holdfast_storage::mutation::Mutation;
 use holdfast_storage::slots::LockedSlots;
@@ -12,6 +13,7 @@ use super::ids::id;
 use crate::command_table::arguments::{at_least, is};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
+use crate::resp::{Arguments, ReplyWriter};
 
 /// What happens to the groups' references to an entry that is deleted. A group refers to the entries that are
 /// pending in it.
@@ -45,18 +47,19 @@ const DELETED: i64 = 1;
 const KEPT: i64 = 2;
 const MISSING: i64 = -1;
 
-/// Parses `[KEEPREF|DELREF|ACKED] IDS numids id [id …]`, in any order.
-fn parse(mut words: &[&[u8]]) -> CommandResult<(References, Vec<StreamId>)> {
+/// Parses `[KEEPREF|DELREF|ACKED] IDS numids id [id …]`, in any order. The IDs are not read yet: as in Redis,
+/// they may be anything if the stream or the group is missing.
+fn parse(mut words: Arguments<'_>) -> CommandResult<(References, Arguments<'_>)> {
     let (mut references, mut ids) = (None, None);
     while let Some((word, rest)) = words.split_first() {
         words = rest;
-        if is(word, "IDS") && ids.is_none() {
+        if is(word, "IDS") {
             let (count, rest) = rest.split_first().ok_or(CommandError::Syntax)?;
             let count = at_least(count, 1, "ERR Number of IDs must be a positive integer")?;
             let named = usize::try_from(count).ok().and_then(|count| rest.split_at_checked(count));
             let text = "ERR The `numids` parameter must match the number of arguments";
             let (named, rest) = named.ok_or(CommandError::Text(text.into()))?;
-            ids = Some(named.iter().map(|text| id(text, 0)).collect::<CommandResult<Vec<_>>>()?);
+            ids = Some(named);
             words = rest;
             continue;
         }
@@ -66,6 +69,15 @@ fn parse(mut words: &[&[u8]]) -> CommandResult<(References, Vec<StreamId>)> {
         }
     }
     Ok((references.unwrap_or(References::Keep), ids.ok_or(CommandError::Syntax)?))
+}
+
+fn read_ids(words: Arguments<'_>) -> CommandResult<Vec<StreamId>> {
+    words.iter().map(|text| id(text, 0)).collect()
+}
+
+fn reply_all_missing(reply: &mut ReplyWriter<'_>, ids: Arguments<'_>) {
+    reply.array(ids.len());
+    ids.iter().for_each(|_| reply.integer(MISSING));
 }
 
 /// IDs of pending entries, by the name of their group.
@@ -109,8 +121,8 @@ fn delete(
         read_by_all = last_read_by_all(stream);
     }
     let result = |id: &StreamId| match stream.get(*id) {
+        _ if *id > read_by_all || awaited.contains(id) => KEPT,
         None => MISSING,
-        Some(_) if *id > read_by_all || awaited.contains(id) => KEPT,
         Some(_) => DELETED,
     };
     let results: BTreeMap<StreamId, i64> = ids.iter().map(|id| (*id, result(id))).collect();
@@ -137,46 +149,63 @@ fn forget(data: &mut LockedSlots<'_>, key: &[u8], pending: PendingIds) {
     }
 }
 
-/// Removes the first `count` entries as far as `references` allows. Returns how many it has removed.
-pub(super) fn trim(
-    data: &mut LockedSlots<'_>,
-    key: &[u8],
-    references: References,
-    count: u64,
-) -> CommandResult<u64> {
-    let Some(stream) = data.stream(key)?.filter(|_| count > 0) else { return Ok(0) };
-    // The entries before the first reference are removed at once, the others one by one.
-    let (mut removed, mut others) = (count, Vec::new());
-    if references == References::Acknowledged
-        && let Some(first) = first_reference(stream)
-    {
-        removed = count.min(stream.excess(Keep::From(first), None));
-        others = acknowledged_from(stream, first, EXAMINED_MAX.min((count - removed) as usize));
-    }
-    if removed > 0 {
-        data.mutate(&Mutation::StreamTrim { key: key.into(), count: removed });
-    }
-    if references == References::Delete {
-        let pending = data.stream(key)?.map(pending_before_first_entry);
-        forget(data, key, pending.unwrap_or_default());
-    }
-    if !others.is_empty() {
-        removed += others.len() as u64;
-        data.mutate(&Mutation::StreamDelete { key: key.into(), ids: others });
-    }
-    Ok(removed)
+/// Which of the oldest entries to remove.
+#[derive(Clone, Copy)]
+pub(super) struct Trim {
+    pub(super) keep: Keep,
+    /// With `~`: removes at most this many entries; 0 for any number. With KEEPREF only whole nodes are
+    /// removed then.
+    pub(super) limit: Option<u64>,
+    pub(super) references: References,
 }
 
-/// The entries from this one on that all groups have read and acknowledged. Examines at most `examined`
-/// entries, and none that a group has not read: a group may be far behind, and every XADD with ACKED calls
-/// this.
-fn acknowledged_from(stream: &Stream, first: StreamId, examined: usize) -> Vec<StreamId> {
-    let read = stream.range(first, last_read_by_all(stream)).take(examined);
-    let mut ids: BTreeSet<StreamId> = read.map(|entry| entry.id).collect();
-    for id in pending_of(stream, &ids).into_iter().flat_map(|(_, pending)| pending) {
-        ids.remove(&id);
+impl Trim {
+    /// Removes the entries as far as the references allow. Returns how many it has removed.
+    pub(super) fn apply(self, data: &mut LockedSlots<'_>, key: &[u8]) -> CommandResult<u64> {
+        let Some(stream) = data.stream(key)? else { return Ok(0) };
+        let most = self.limit.filter(|limit| *limit > 0).unwrap_or(u64::MAX);
+        // The entries before the first reference are removed at once, the others one by one.
+        let first = (self.references == References::Acknowledged).then(|| first_reference(stream)).flatten();
+        let (count, others) = match (first, self.keep) {
+            (None, keep) if self.references == References::Keep => {
+                (stream.excess(keep, self.limit), Vec::new())
+            }
+            (None, keep) => (stream.excess(keep, None).min(most), Vec::new()),
+            (Some(first), Keep::Newest(_)) => {
+                let excess = stream.excess(self.keep, None).min(most);
+                let count = if excess == 0 { 0 } else { excess.min(stream.excess(Keep::From(first), None)) };
+                (count, acknowledged(stream, first..StreamId::MAX).take((excess - count) as usize).collect())
+            }
+            (Some(first), Keep::From(kept)) => {
+                let count = stream.excess(Keep::From(first.min(kept)), None).min(most);
+                let old = acknowledged(stream, first..kept);
+                (count, old.take((most - count) as usize).collect())
+            }
+        };
+        let (counters, removed) = (stream.counters(), count + others.len() as u64);
+        if count > 0 {
+            data.mutate(&Mutation::StreamTrim { key: key.into(), count });
+        }
+        if count > 0 && self.references == References::Delete {
+            let pending = data.stream(key)?.map(pending_before_first_entry);
+            forget(data, key, pending.unwrap_or_default());
+        }
+        if !others.is_empty() {
+            // The greatest deleted ID stays as it is. All groups have read these entries, so their lag is
+            // still known.
+            let deletion = Mutation::StreamDelete { key: key.into(), ids: others };
+            data.mutate_all(&[deletion, Mutation::StreamSet { key: key.into(), counters }]);
+        }
+        Ok(removed)
     }
-    ids.into_iter().collect()
+}
+
+/// The entries in this range that all groups have read and acknowledged. Examines no entry that a group
+/// has not read: a group may be far behind, and every XADD with ACKED calls this.
+fn acknowledged(stream: &Stream, ids: Range<StreamId>) -> impl Iterator<Item = StreamId> {
+    let read = stream.range(ids.start, last_read_by_all(stream)).take(EXAMINED_MAX).map(|entry| entry.id);
+    read.take_while(move |id| *id < ids.end)
+        .filter(|id| stream.groups().all(|(_, group)| group.pending(*id).is_none()))
 }
 
 /// The first entry that a group has not read, or has read and not acknowledged. `None` when there is no
@@ -205,7 +234,13 @@ fn pending_before_first_entry(stream: &Stream) -> PendingIds {
 /// when a group still refers to it, -1 when it does not exist.
 pub fn xdelex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
+    let exists = data.stream(arguments[1])?.is_some();
     let (references, ids) = parse(&arguments[2..])?;
+    if !exists {
+        reply_all_missing(reply, ids);
+        return Ok(());
+    }
+    let ids = read_ids(ids)?;
     let mut results = delete(data, arguments[1], references, &ids.iter().copied().collect())?;
     reply.array(ids.len());
     for id in ids {
@@ -225,9 +260,14 @@ pub fn xdelex(context: &mut DataContext<'_, '_>) -> CommandResult {
 pub fn xackdel(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (key, name) = (arguments[1], arguments[2]);
-    let (references, ids) = parse(&arguments[3..])?;
     let group = data.stream(key)?.and_then(|stream| stream.group(name));
-    let is_pending = |id: &StreamId| group.is_some_and(|group| group.pending(*id).is_some());
+    let (references, ids) = parse(&arguments[3..])?;
+    let Some(group) = group else {
+        reply_all_missing(reply, ids);
+        return Ok(());
+    };
+    let ids = read_ids(ids)?;
+    let is_pending = |id: &StreamId| group.pending(*id).is_some();
     let mut acknowledged: BTreeSet<StreamId> = ids.iter().copied().filter(is_pending).collect();
     if !acknowledged.is_empty() {
         let done = acknowledged.iter().copied().collect();

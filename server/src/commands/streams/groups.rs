@@ -1,7 +1,7 @@
 //! XGROUP and XACK: consumer groups, and entries that they have acknowledged.
 
 use holdfast_storage::mutation::Mutation;
-use holdfast_storage::types::stream::{Counters, StreamId};
+use holdfast_storage::types::stream::Counters;
 
 use super::ids::{id, id_or_end};
 use crate::command_table::arguments::{OptionReader, is};
@@ -74,7 +74,8 @@ pub fn xgroup(context: &mut DataContext<'_, '_>) -> CommandResult {
         ));
     }
     let group = stream.and_then(|stream| stream.group(name));
-    let last_id = stream.map_or(StreamId::MIN, |stream| stream.counters().last_id);
+    let Counters { last_id, added, .. } = stream.map(|stream| stream.counters()).unwrap_or_default();
+    let entries_read = entries_read.map(|read| read.min(added));
     let (stream_key, group_name) = (key.into(), name.into());
     if creates {
         let (is_new_stream, is_known) = (stream.is_none(), group.is_some());

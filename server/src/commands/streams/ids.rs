@@ -111,6 +111,11 @@ pub fn reply_id(reply: &mut ReplyWriter<'_>, id: StreamId) {
 /// Writes an entry: its ID, then its fields and values.
 pub fn reply_entry(reply: &mut ReplyWriter<'_>, entry: &StreamEntry<'_>) {
     reply.array(2);
+    reply_id_and_fields(reply, entry);
+}
+
+/// Writes the first two elements of an entry's array.
+pub fn reply_id_and_fields(reply: &mut ReplyWriter<'_>, entry: &StreamEntry<'_>) {
     reply_id(reply, entry.id);
     reply.array(entry.len() * 2);
     for (field, value) in entry.pairs() {

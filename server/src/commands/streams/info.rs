@@ -1,9 +1,10 @@
 //! XINFO: describes streams, their groups and the groups' consumers.
 
 use holdfast_storage::types::Stream;
-use holdfast_storage::types::stream::{Consumer, Group, StreamEntry, StreamId};
+use holdfast_storage::types::stream::{Consumer, Group, Idempotency, StreamEntry, StreamId};
 
 use super::groups::no_group;
+use super::idempotency::retention_of;
 use super::ids::{reply_entry, reply_id};
 use crate::command_table::arguments::{integer, is};
 use crate::command_table::errors::CommandError;
@@ -33,7 +34,7 @@ pub fn xinfo(context: &mut DataContext<'_, '_>) -> CommandResult {
         }
         [] if is(subcommand, "GROUPS") => groups(reply, stream),
         [] if is(subcommand, "STREAM") => {
-            head(reply, stream, 10);
+            head(reply, stream, 3);
             reply.bulk(b"groups");
             reply.count(stream.groups().len());
             reply.bulk(b"first-entry");
@@ -83,10 +84,10 @@ fn field(reply: &mut ReplyWriter<'_>, name: &str, number: usize) {
     reply.count(number);
 }
 
-/// Writes the fields with which both forms of XINFO STREAM begin.
-fn head(reply: &mut ReplyWriter<'_>, stream: &Stream, fields: usize) {
+/// Writes the fields with which both forms of XINFO STREAM begin. `more` fields follow them.
+fn head(reply: &mut ReplyWriter<'_>, stream: &Stream, more: usize) {
     let counters = stream.counters();
-    reply.map(fields);
+    reply.map(13 + more);
     field(reply, "length", stream.len());
     // Redis keeps a stream's nodes in a radix tree. holdfast has no such tree, and shows the numbers that it
     // would have.
@@ -99,6 +100,13 @@ fn head(reply: &mut ReplyWriter<'_>, stream: &Stream, fields: usize) {
     field(reply, "entries-added", counters.added as usize);
     reply.bulk(b"recorded-first-entry-id");
     reply_id(reply, stream.first_entry_id());
+    let (retention, known) = (retention_of(Some(stream)), stream.idempotency());
+    field(reply, "idmp-duration", retention.duration_s as usize);
+    field(reply, "idmp-maxsize", retention.names_max as usize);
+    field(reply, "pids-tracked", known.map_or(0, Idempotency::producer_count));
+    field(reply, "iids-tracked", known.map_or(0, Idempotency::name_count));
+    field(reply, "iids-added", known.map_or(0, Idempotency::added) as usize);
+    field(reply, "iids-duplicates", known.map_or(0, Idempotency::duplicates) as usize);
 }
 
 /// Writes how far a group has read, and how many entries it still has to read.
@@ -140,28 +148,29 @@ fn consumers(reply: &mut ReplyWriter<'_>, group: &Group, now_ms: u64) {
 }
 
 fn full(reply: &mut ReplyWriter<'_>, stream: &Stream, count: usize) {
-    head(reply, stream, 9);
+    head(reply, stream, 2);
     reply.bulk(b"entries");
     reply.array(stream.len().min(count));
     stream.range(StreamId::MIN, StreamId::MAX).take(count).for_each(|entry| reply_entry(reply, &entry));
     reply.bulk(b"groups");
     reply.array(stream.groups().len());
     for (name, group) in stream.groups() {
-        reply.map(7);
+        reply.map(8);
         reply.bulk(b"name");
         reply.bulk(name);
         reply.bulk(b"last-delivered-id");
         reply_id(reply, group.last_id());
         progress(reply, stream, group);
         field(reply, "pel-count", group.pending_len());
+        field(reply, "nacked-count", group.released_len());
         reply.bulk(b"pending");
         reply.array(group.pending_len().min(count));
         for pending in group.pending_from(StreamId::MIN).take(count) {
             reply.array(4);
             reply_id(reply, pending.id);
-            reply.bulk(pending.consumer.name());
+            reply.bulk(pending.consumer_name());
             reply.integer(pending.delivered_ms as i64);
-            reply.count(pending.count as usize);
+            reply.integer(pending.shown_count());
         }
         reply.bulk(b"consumers");
         reply.array(group.consumers().len());
@@ -184,6 +193,6 @@ fn full_consumer(reply: &mut ReplyWriter<'_>, group: &Group, consumer: &Consumer
         reply.array(3);
         reply_id(reply, pending.id);
         reply.integer(pending.delivered_ms as i64);
-        reply.count(pending.count as usize);
+        reply.integer(pending.shown_count());
     }
 }

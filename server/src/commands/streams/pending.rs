@@ -49,14 +49,16 @@ pub fn xpending(context: &mut DataContext<'_, '_>) -> CommandResult {
     };
     let (start, mut shown) = (reply.begin_aggregate(), 0);
     let is_wanted = |pending: &Pending<'_>| {
-        min_idle_ms == 0 || now_ms as i64 - pending.delivered_ms as i64 >= min_idle_ms
+        min_idle_ms == 0
+            || pending.consumer.is_none()
+            || now_ms as i64 - pending.delivered_ms as i64 >= min_idle_ms
     };
     let mut show = |pending: Pending<'_>| {
         reply.array(4);
         reply_id(reply, pending.id);
-        reply.bulk(pending.consumer.name());
-        reply.count(now_ms.saturating_sub(pending.delivered_ms) as usize);
-        reply.count(pending.count as usize);
+        reply.bulk(pending.consumer_name());
+        reply.integer(pending.consumer.map_or(-1, |_| now_ms.saturating_sub(pending.delivered_ms) as i64));
+        reply.integer(pending.shown_count());
         shown += 1;
     };
     match consumer {

@@ -100,6 +100,9 @@ pub fn xsetid(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     let key = arguments[1];
     let stream = data.stream(key)?.ok_or(CommandError::NoSuchKey)?;
+    if last_id < stream.counters().max_deleted {
+        return Err(text("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"));
+    }
     if !stream.is_empty() {
         if last_id < stream.last_entry_id() {
             return Err(text("ERR The ID specified in XSETID is smaller than the target stream top item"));

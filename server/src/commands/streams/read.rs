@@ -2,12 +2,12 @@
 
 use holdfast_storage::mutation::Mutation;
 use holdfast_storage::slots::LockedSlots;
-use holdfast_storage::types::Stream;
-use holdfast_storage::types::stream::{Group, StreamId};
+use holdfast_storage::types::stream::{Group, Pending, StreamEntry, StreamId};
+use holdfast_storage::types::{Stream, ValueRef};
 
 use super::groups::check_names;
-use super::ids::{id, reply_entry, reply_id};
-use crate::blocking::{AwaitedValue, BlockingCommand};
+use super::ids::{id, reply_entry, reply_id, reply_id_and_fields};
+use crate::blocking::{AwaitedValue, BlockingCommand, keys_to_check};
 use crate::command_table::arguments::{OptionReader, integer_or};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, TypedValues};
@@ -24,10 +24,12 @@ pub static XREAD: BlockingCommand = BlockingCommand {
     })
 };
 
-/// XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [NOACK] STREAMS key [key …] id [id …]
+/// XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [CLAIM min-idle-time] [NOACK] STREAMS key [key …]
+/// id [id …]
 pub static XREADGROUP: BlockingCommand = BlockingCommand {
     awaited: AwaitedValue::Group,
     timeout_ms: |arguments| Ok(Request::parse(arguments, true)?.block_ms),
+    ready_at_ms: Some(next_claim_ms),
     ..BlockingCommand::new(|data, reply, arguments, only| {
         let request = Request::parse(arguments, true)?;
         read(data, reply, &request, only)
@@ -37,9 +39,16 @@ pub static XREADGROUP: BlockingCommand = BlockingCommand {
 /// Entries for a client that has waited and gave no number: by then the stream may have very many.
 const COUNT_AFTER_WAITING: usize = 1000;
 
+const UNBALANCED_XREAD: &str =
+    "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be specified.";
+const UNBALANCED_XREADGROUP: &str =
+    "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified.";
+
 struct Request<'a> {
     count: Option<usize>,
     block_ms: Option<u64>,
+    /// With CLAIM: pending entries that have been idle for this long come before the new ones.
+    min_idle_ms: Option<u64>,
     /// The group and the consumer, for XREADGROUP.
     reader: Option<(&'a [u8], &'a [u8])>,
     is_acknowledged: bool,
@@ -55,6 +64,14 @@ fn text(text: &'static str) -> CommandError {
 impl<'a> Request<'a> {
     fn parse(arguments: Arguments<'a>, of_group: bool) -> CommandResult<Self> {
         let (mut count, mut block_ms, mut reader, mut is_acknowledged) = (None, None, None, false);
+        let mut min_idle_ms = None;
+        let check_of_group = |option: &str| match of_group {
+            true => Ok(()),
+            false => Err(CommandError::Text(
+                format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead.")
+                    .into(),
+            )),
+        };
         let mut options = OptionReader::after(arguments, 1);
         while options.next_word().is_some() {
             let left = options.remaining();
@@ -64,31 +81,27 @@ impl<'a> Request<'a> {
                 count = usize::try_from(options.integer()?).ok().filter(|count| *count > 0);
             } else if options.is("STREAMS") && left > 0 {
                 if left % 2 == 1 {
-                    return Err(text(
-                        "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
-                    ));
+                    return Err(text(if of_group { UNBALANCED_XREADGROUP } else { UNBALANCED_XREAD }));
                 }
                 let (keys, ids) = arguments[options.position() + 1..].split_at(left / 2);
                 if of_group && reader.is_none() {
                     return Err(text("ERR Missing GROUP option for XREADGROUP"));
                 }
-                return Ok(Self { count, block_ms, reader, is_acknowledged, keys, ids });
+                return Ok(Self { count, block_ms, min_idle_ms, reader, is_acknowledged, keys, ids });
             } else if options.is("GROUP") && left >= 2 {
-                if !of_group {
-                    return Err(text(
-                        "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
-                    ));
-                }
+                check_of_group("GROUP")?;
                 let names = (options.value()?, options.value()?);
                 check_names(&[names.0, names.1])?;
                 reader = Some(names);
             } else if options.is("NOACK") {
-                if !of_group {
-                    return Err(text(
-                        "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
-                    ));
-                }
+                check_of_group("NOACK")?;
                 is_acknowledged = true;
+            } else if options.is("CLAIM") && left > 0 {
+                check_of_group("CLAIM")?;
+                let ms = integer_or(options.value()?, "ERR min-idle-time is not an integer or out of range")?;
+                let ms =
+                    u64::try_from(ms).map_err(|_| text("ERR min-idle-time must be a positive integer"))?;
+                min_idle_ms = Some(ms);
             } else {
                 return Err(options.refuse());
             }
@@ -130,10 +143,21 @@ fn read_from(
         ));
     }
     match (from, request.reader) {
-        (b"$", Some(_)) => Err(text(
-            "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
-             specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.",
-        )),
+        ([sign @ (b'$' | b'+')], Some(_)) => {
+            let sign = char::from(*sign);
+            Err(CommandError::Text(
+                format!(
+                    "ERR The {sign} ID is meaningless in the context of XREADGROUP: you want to read the history \
+                     of this consumer by specifying a proper ID, or use the > ID to get new messages. The {sign} ID \
+                     would just return an empty result set."
+                )
+                .into(),
+            ))
+        }
+        (b"+", None) => {
+            let before_last = stream.and_then(|stream| stream.last_entry_id().previous());
+            Ok(ReadFrom::After(before_last.unwrap_or(StreamId::MIN)))
+        }
         (b"$", None) => Ok(ReadFrom::After(stream.map_or(StreamId::MIN, |stream| stream.counters().last_id))),
         (b">", Some(_)) => Ok(ReadFrom::New),
         (b">", None) => Err(text(
@@ -185,9 +209,7 @@ fn read(
         reply.bulk(key);
         let has_some = match (read_from, request.reader) {
             (ReadFrom::After(last), _) => read_after(data, reply, key, last, count)?,
-            (ReadFrom::New, Some(reader)) => {
-                read_new(data, reply, key, reader, count, request.is_acknowledged)?
-            }
+            (ReadFrom::New, Some(reader)) => read_new(data, reply, key, reader, count, request)?,
             (ReadFrom::Pending(last), Some(reader)) => read_pending(data, reply, key, reader, last, count)?,
             (ReadFrom::New | ReadFrom::Pending(_), None) => {
                 unreachable!("only XREADGROUP asks for these entries")
@@ -206,24 +228,10 @@ fn read(
     Ok(true)
 }
 
-/// Replies with up to `count` entries after `last`. Returns the ID of the last one, or `None` when there
-/// are none. Calls `each` for every ID.
-fn show_after(
-    stream: &Stream,
-    reply: &mut ReplyWriter<'_>,
-    last: StreamId,
-    count: usize,
-    mut each: impl FnMut(StreamId),
-) -> Option<StreamId> {
-    let from = last.next().filter(|_| last < stream.last_entry_id())?;
-    let (start, mut shown, mut upto) = (reply.begin_aggregate(), 0, last);
-    for entry in stream.range(from, StreamId::MAX).take(count) {
-        reply_entry(reply, &entry);
-        each(entry.id);
-        (shown, upto) = (shown + 1, entry.id);
-    }
-    reply.end_array(start, shown);
-    Some(upto)
+/// The entries after `last`.
+fn entries_after(stream: &Stream, last: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
+    let from = last.next().filter(|_| last < stream.last_entry_id());
+    from.into_iter().flat_map(|from| stream.range(from, StreamId::MAX))
 }
 
 fn read_after(
@@ -233,8 +241,14 @@ fn read_after(
     last: StreamId,
     count: usize,
 ) -> CommandResult<bool> {
-    let shown = data.stream(key)?.and_then(|stream| show_after(stream, reply, last, count, |_| {}));
-    Ok(shown.is_some())
+    let Some(stream) = data.stream(key)? else { return Ok(false) };
+    let (start, mut shown) = (reply.begin_aggregate(), 0);
+    for entry in entries_after(stream, last).take(count) {
+        reply_entry(reply, &entry);
+        shown += 1;
+    }
+    reply.end_array(start, shown);
+    Ok(shown > 0)
 }
 
 type Reader<'a> = (&'a [u8], &'a [u8]);
@@ -248,30 +262,82 @@ fn group_of<'s>(
     Ok((stream, stream.group(group).expect("the caller checked that the group exists")))
 }
 
+/// When CLAIM may take the entry, in ms since 1970.
+fn claim_ms(pending: &Pending<'_>, min_idle_ms: u64) -> u64 {
+    pending.delivered_ms.saturating_add(min_idle_ms)
+}
+
+/// When the next pending entry will have been idle long enough for a blocked reader with CLAIM.
+fn next_claim_ms(data: &LockedSlots<'_>, arguments: Arguments<'_>, only: Option<&[u8]>) -> Option<u64> {
+    let request = Request::parse(arguments, true).ok()?;
+    let (min_idle_ms, (name, _)) = (request.min_idle_ms?, request.reader?);
+    let of_key = |key| {
+        let Some(ValueRef::Stream(stream)) = data.keyspace(key).peek(key, data.now_ms()) else { return None };
+        let next = stream.group(name)?.longest_idle_first().find(|pending| stream.get(pending.id).is_some());
+        Some(claim_ms(&next?, min_idle_ms))
+    };
+    keys_to_check(request.keys, only).filter_map(of_key).min()
+}
+
+/// Writes an entry for a reader with CLAIM: with its idle time and its number of earlier deliveries.
+fn reply_with_history(reply: &mut ReplyWriter<'_>, entry: &StreamEntry<'_>, idle_ms: u64, deliveries: i64) {
+    reply.array(4);
+    reply_id_and_fields(reply, entry);
+    reply.integer(idle_ms as i64);
+    reply.integer(deliveries);
+}
+
+/// Replies with the entries that no consumer has received yet, and before them with those that CLAIM takes.
 fn read_new(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
     key: &[u8],
     (name, consumer): Reader<'_>,
     count: usize,
-    is_acknowledged: bool,
+    request: &Request<'_>,
 ) -> CommandResult<bool> {
     let at_ms = data.now_ms();
     let (stream, group) = group_of(data, key, name)?;
-    let mut entries_read = group.entries_read();
-    let count_on = |id| entries_read = stream.read_after(entries_read, id);
-    let upto = show_after(stream, reply, group.last_id(), count, count_on);
-    create_consumer(data, key, (name, consumer))?;
-    let Some(upto) = upto else { return Ok(false) };
-    let (group, consumer_name) = (name.into(), consumer.into());
-    data.mutate(&match is_acknowledged {
-        true => Mutation::GroupSet { key: key.into(), group, last_id: upto, entries_read },
-        false => {
-            Mutation::Deliver { key: key.into(), group, consumer: consumer_name, at_ms, upto, entries_read }
+    let (start, mut claimed) = (reply.begin_aggregate(), Vec::new());
+    if let Some(min_idle_ms) = request.min_idle_ms {
+        let idle = group.longest_idle_first().take_while(|pending| claim_ms(pending, min_idle_ms) <= at_ms);
+        // As in Redis, an entry that was deleted stays pending for its consumer.
+        for (pending, entry) in
+            idle.filter_map(|pending| Some((pending, stream.get(pending.id)?))).take(count)
+        {
+            reply_with_history(reply, &entry, at_ms - pending.delivered_ms, pending.shown_count());
+            claimed.push((pending.id, pending.count.saturating_add(1)));
         }
-    });
-    note_consumer_seen(data, key, (name, consumer), true)?;
-    Ok(true)
+    }
+    let (mut new, mut upto) = (0, None);
+    for entry in entries_after(stream, group.last_id()).take(count - claimed.len()) {
+        match request.min_idle_ms {
+            Some(_) => reply_with_history(reply, &entry, 0, 0),
+            None => reply_entry(reply, &entry),
+        }
+        (new, upto) = (new + 1, Some(entry.id));
+    }
+    let shown = claimed.len() + new;
+    reply.end_array(start, shown);
+    let gets_pending = !claimed.is_empty() || new > 0 && !request.is_acknowledged;
+    let entries_read = upto.and_then(|_| stream.read_after(group, new));
+    create_consumer(data, key, (name, consumer))?;
+    let names = || (key.into(), name.into(), consumer.into());
+    if !claimed.is_empty() {
+        let (key, group, consumer) = names();
+        data.mutate(&Mutation::Claim { key, group, consumer, at_ms, entries: claimed });
+    }
+    if let Some(upto) = upto {
+        let (key, group, consumer) = names();
+        data.mutate(&match request.is_acknowledged {
+            true => Mutation::GroupSet { key, group, last_id: upto, entries_read },
+            false => Mutation::Deliver { key, group, consumer, at_ms, upto, entries_read },
+        });
+    }
+    if gets_pending {
+        note_consumer_seen(data, key, (name, consumer), true)?;
+    }
+    Ok(shown > 0)
 }
 
 /// Creates the consumer if this is its first command, even if there is no entry for it. Notes that it was

@@ -85,7 +85,6 @@ fn mistakes_are_refused_in_redis_words_and_order() {
         XSETID y 9 FOO 10
         XSETID y 9 ENTRIESADDED
         XREAD STREAMS y
-        XREAD STREAMS y y 0
         XREAD COUNT x STREAMS y 0
         XREAD FOO STREAMS y 0
         XREAD STREAMS y >

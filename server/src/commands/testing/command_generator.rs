@@ -14,6 +14,7 @@
 //!          | e element   | w one of 2000 elements
 //!          | i small integer | n small integer, mostly positive | c 0 or a large number
 //!          | y key of a stream | o ID of an entry | a ID of a new entry | r end of a range of IDs
+//!          | N an ID above all earlier ones
 //!          | u time to live in seconds | U the same in milliseconds: 0, negative, or long; no long one comes twice
 //!          | X longitude | Y latitude | R radius or side of an area, up to some thousand kilometres
 //!          | f score     | b end of a range of scores | x end of a range of members | g glob pattern
@@ -136,6 +137,10 @@ impl CommandGenerator {
             "U" => (self.time_to_live() * 1000).to_string().into_bytes(),
             "o" => self.entry_id(false),
             "a" => self.entry_id(true),
+            "N" => {
+                self.newest_entry += 1;
+                self.newest_entry.to_string().into_bytes()
+            }
             "r" => match self.rng.u8(..8) {
                 0 | 1 => b"-".to_vec(),
                 2 | 3 => b"+".to_vec(),

@@ -23,7 +23,12 @@ pub fn normalized(words: &[Vec<u8>], mut reply: Reply) -> Reply {
             }
         }
         b"hgetall" => sort_pairs(&mut reply),
-        b"xinfo" => forget_consumers(&mut reply),
+        b"xinfo" => forget_newer_fields(&mut reply),
+        // Redis 7.0 has other words for this error.
+        b"xread" | b"xreadgroup" if matches!(&reply, Reply::Error(text) if text.starts_with("ERR Unbalanced")) =>
+        {
+            reply = Reply::Error("ERR Unbalanced".into());
+        }
         b"xpending" => {
             for entry in reply.elements().into_iter().flatten().filter_map(Reply::elements) {
                 if let [_, _, idle_ms @ Reply::Integer(_), _] = &mut **entry {
@@ -69,16 +74,17 @@ fn unify_scores(reply: &mut Reply) {
     }
 }
 
-/// Removes the numbers of consumers. Since Redis 7.2 a group also has consumers that have never received an
-/// entry, but the installed redis-server may be older.
-fn forget_consumers(reply: &mut Reply) {
+/// Removes the fields of XINFO that Redis 7.0 lacks or counts otherwise, because the installed redis-server
+/// may be as old. Since 7.2 a group also has consumers that have never received an entry.
+fn forget_newer_fields(reply: &mut Reply) {
+    const NEWER: [&str; 7] = ["consumers", "entries-read", "lag", "nacked-count", "idmp-", "pids-", "iids-"];
     let Some(elements) = reply.elements() else { return };
-    for index in 1..elements.len() {
-        if elements[index - 1] == Reply::Bulk("consumers".into()) {
-            elements[index] = Reply::Integer(0);
-        }
+    let is_newer =
+        |name: &Reply| matches!(name, Reply::Bulk(name) if NEWER.iter().any(|new| name.starts_with(new)));
+    while let Some(index) = elements.iter().step_by(2).position(is_newer) {
+        elements.drain(2 * index..elements.len().min(2 * index + 2));
     }
-    elements.iter_mut().for_each(forget_consumers);
+    elements.iter_mut().for_each(forget_newer_fields);
 }
 
 /// Whether HRANDFIELD's fields and values are in one flat array, as in RESP2.

@@ -367,7 +367,7 @@ pub const STREAMS: &[&str] = &[
     "XDEL y o o",
     "XTRIM y MAXLEN c",
     "XTRIM y MINID o",
-    "XSETID y o [ENTRIESADDED d] [MAXDELETEDID o]",
+    "XSETID y N [ENTRIESADDED d] [MAXDELETEDID o]",
     "XREAD [COUNT n] STREAMS y y o|$ o",
     "XREADGROUP GROUP g1|g2 k1|k2 [COUNT n] [NOACK] STREAMS y >",
     "XREADGROUP GROUP g1|g2 k1|k2 [COUNT n] STREAMS y y > >",

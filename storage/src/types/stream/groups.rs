@@ -1,5 +1,6 @@
 //! A stream's consumer groups. A group knows how far it has read, its consumers, and its pending entries:
-//! those that were delivered and are not acknowledged yet.
+//! those that were delivered and are not acknowledged yet. A pending entry belongs to a consumer, unless it
+//! was released (XNACK).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,12 +8,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::id::StreamId;
 use crate::types::rank_tree::RankTree;
 
+/// The number of deliveries at which counting stops. It marks an entry that no consumer can handle (XNACK
+/// FATAL).
+pub const DELIVERIES_MAX: u32 = u32::MAX;
+/// What a released entry has in place of a consumer's number.
+const NO_CONSUMER: u32 = u32::MAX;
+
 /// A consumer group.
 #[derive(Clone, Default)]
 pub struct Group {
     pub(super) last_id: StreamId,
     pub(super) entries_read: Option<u64>,
     pending: RankTree<Delivered>,
+    /// The pending entries of all consumers, by [`Delivered::place`].
+    by_time: RankTree<(u64, StreamId)>,
+    /// The other pending entries, by [`Delivered::place`].
+    released: RankTree<(u64, StreamId)>,
     /// The consumers, by number. The number of a removed consumer is used again.
     consumers: Vec<Option<Consumer>>,
     free: Vec<u32>,
@@ -24,9 +35,18 @@ pub struct Group {
 #[derive(Clone, Copy, Debug)]
 struct Delivered {
     id: StreamId,
+    /// For a released entry this is no time, but a number that is greater for an entry that was released
+    /// later.
     at_ms: u64,
     count: u32,
     consumer: u32,
+}
+
+impl Delivered {
+    /// Its place in the order in which entries are claimed.
+    fn place(self) -> (u64, StreamId) {
+        (self.at_ms, self.id)
+    }
 }
 
 /// A consumer of a group.
@@ -45,12 +65,29 @@ pub struct Consumer {
 pub struct Pending<'g> {
     /// The entry, which may be deleted by now.
     pub id: StreamId,
-    /// When it was delivered last, milliseconds since 1970.
+    /// When it was delivered last, milliseconds since 1970; 0 when it is released.
     pub delivered_ms: u64,
     /// How often it was delivered.
     pub count: u32,
-    /// The consumer to which it was delivered last.
-    pub consumer: &'g Consumer,
+    /// The consumer to which it was delivered last; `None` when it is released.
+    pub consumer: Option<&'g Consumer>,
+}
+
+impl<'g> Pending<'g> {
+    /// The name of its consumer; empty when it is released.
+    pub fn consumer_name(&self) -> &'g [u8] {
+        self.consumer.map_or(&[], Consumer::name)
+    }
+
+    /// Its number of deliveries as Redis shows it, whose counting stops at the greatest 64-bit integer.
+    pub fn shown_count(&self) -> i64 {
+        if self.count == DELIVERIES_MAX { i64::MAX } else { self.count.into() }
+    }
+
+    /// Whether XCLAIM may take it for a client that asks for this idle time.
+    pub fn is_idle(&self, min_idle_ms: u64, now_ms: u64) -> bool {
+        self.consumer.is_none() || now_ms.saturating_sub(self.delivered_ms) >= min_idle_ms
+    }
 }
 
 impl Clone for Consumer {
@@ -125,8 +162,34 @@ impl Group {
 
     fn to_pending(&self, delivered: Delivered) -> Pending<'_> {
         let Delivered { id, at_ms, count, consumer } = delivered;
-        let consumer = self.consumers[consumer as usize].as_ref();
-        Pending { id, delivered_ms: at_ms, count, consumer: consumer.expect("the consumer exists") }
+        let consumer = self.consumer_of_number(consumer);
+        Pending { id, delivered_ms: consumer.map_or(0, |_| at_ms), count, consumer }
+    }
+
+    /// Number of released entries.
+    pub fn released_len(&self) -> usize {
+        self.released.len()
+    }
+
+    /// The released entries in the order of their release, without the first `skipped`.
+    pub(crate) fn released_from(&self, skipped: usize) -> impl Iterator<Item = Pending<'_>> {
+        self.released.iter_from(skipped).filter_map(|(_, id)| self.pending(id))
+    }
+
+    /// The pending entries in the order in which XREADGROUP claims them: the released ones, then the others
+    /// by the time of their delivery.
+    pub fn longest_idle_first(&self) -> impl Iterator<Item = Pending<'_>> {
+        self.released_from(0).chain(self.by_time.iter_from(0).filter_map(|(_, id)| self.pending(id)))
+    }
+
+    /// A copy in which the released entries belong to a consumer without a name, and are idle since 1970.
+    pub(crate) fn without_released(&self) -> Self {
+        let mut copy = self.clone();
+        for Pending { id, count, .. } in self.released_from(0) {
+            let (number, _) = copy.get_or_add_consumer(b"", 0);
+            copy.deliver(id, number, 0, count);
+        }
+        copy
     }
 
     /// The pending entries, from this ID on.
@@ -166,14 +229,15 @@ impl Group {
     }
 
     pub(super) fn consumer_of_number(&self, number: u32) -> Option<&Consumer> {
-        self.consumers[number as usize].as_ref()
+        self.consumers.get(number as usize)?.as_ref()
     }
 
     /// Approximate memory in bytes, known without a walk.
     pub(super) fn memory_bytes(&self) -> usize {
-        // Each pending entry is in the group's tree and in its consumer's.
+        // Each pending entry is in two of the group's trees and in its consumer's.
         let of_consumers = self.pending.len() * size_of::<StreamId>() * 4 / 3;
-        size_of::<Self>() + self.pending.memory_bytes() + of_consumers + self.consumers_memory
+        let of_order = self.by_time.memory_bytes() + self.released.memory_bytes();
+        size_of::<Self>() + self.pending.memory_bytes() + of_order + of_consumers + self.consumers_memory
     }
 
     /// The number of the consumer with this name, and whether it is new: a consumer that does not exist is
@@ -205,7 +269,8 @@ impl Group {
         self.free.push(number);
         self.consumers_memory -= consumer.memory_bytes();
         for id in consumer.pending.iter_from(0) {
-            self.pending.remove_last_where(|known| known.id <= id);
+            let removed = self.pending.remove_last_where(|known| known.id <= id);
+            self.by_time.remove_last_where(|place| *place <= removed.place());
         }
         true
     }
@@ -216,28 +281,41 @@ impl Group {
         match self.delivered(id) {
             Some(known) => {
                 self.pending.replace_last_where(|known| known.id <= id, delivered);
-                if known.consumer == number {
-                    return;
-                }
-                if let Some(before) = &mut self.consumers[known.consumer as usize] {
-                    before.remove_pending(id);
-                }
+                self.unlist(known);
             }
             None => self.pending.insert(delivered, |known| known.id < id),
         }
-        if let Some(consumer) = &mut self.consumers[number as usize] {
+        let place = delivered.place();
+        self.order_of(delivered).insert(place, |known| *known < place);
+        if let Some(Some(consumer)) = self.consumers.get_mut(number as usize) {
             consumer.pending.insert(id, |known| *known < id);
         }
+    }
+
+    /// Makes the entry pending for no consumer. It is claimed after the entries that were released before.
+    pub(super) fn release(&mut self, id: StreamId, count: u32) {
+        let last = self.released.len().checked_sub(1).and_then(|rank| self.released.get(rank));
+        self.deliver(id, NO_CONSUMER, last.map_or(0, |(turn, _)| turn + 1), count);
     }
 
     /// Acknowledges the entry; `false` when it was not pending.
     pub(super) fn acknowledge(&mut self, id: StreamId) -> bool {
         let Some(known) = self.delivered(id) else { return false };
         self.pending.remove_last_where(|known| known.id <= id);
-        if let Some(consumer) = &mut self.consumers[known.consumer as usize] {
-            consumer.remove_pending(id);
-        }
+        self.unlist(known);
         true
+    }
+
+    fn order_of(&mut self, delivered: Delivered) -> &mut RankTree<(u64, StreamId)> {
+        if delivered.consumer == NO_CONSUMER { &mut self.released } else { &mut self.by_time }
+    }
+
+    /// Removes a delivery from all trees except `pending`.
+    fn unlist(&mut self, delivered: Delivered) {
+        self.order_of(delivered).remove_last_where(|place| *place <= delivered.place());
+        if let Some(Some(consumer)) = self.consumers.get_mut(delivered.consumer as usize) {
+            consumer.remove_pending(delivered.id);
+        }
     }
 }
 
@@ -266,7 +344,7 @@ mod tests {
             (vec![1, 2, 4], vec![3])
         );
         let third = group.pending(id(3)).unwrap();
-        assert_eq!((third.delivered_ms, third.count, third.consumer.name()), (20, 2, &b"bob"[..]));
+        assert_eq!((third.delivered_ms, third.count, third.consumer_name()), (20, 2, &b"bob"[..]));
         assert!(group.acknowledge(id(3)) && !group.acknowledge(id(3)));
         assert_eq!((group.pending_len(), group.last_pending()), (3, Some(id(4))));
         assert!(group.remove(b"alice") && !group.remove(b"alice"));
@@ -283,7 +361,7 @@ mod tests {
             (0..100).for_each(|ms| group.deliver(id(ms * 100 + u64::from(name)), number, 1, 1));
         }
         let each = (group.memory_bytes() - empty) / 10_000;
-        assert!((48..72).contains(&each), "{each} bytes for an entry that is not acknowledged");
+        assert!((80..108).contains(&each), "{each} bytes for an entry that is not acknowledged");
         (0..100u32).for_each(|name| assert!(group.remove(&name.to_be_bytes())));
         assert_eq!(group.memory_bytes(), empty);
     }

@@ -1,6 +1,6 @@
 //! FORMAT: a stream as items of the value format, each small enough to be in memory beside the stream. The
 //! items may be passed on in parts. The counters come first, and an item that names a group comes after that
-//! group.
+//! group. Messages come after the retention.
 //!
 //! ```text
 //! item     = tag u8 | contents                                all numbers little endian
@@ -9,19 +9,25 @@
 //! group    = 2: name | last id | known u8 | entries read u64
 //! consumer = 3: group | name | last seen u64 | last active u64
 //! pending  = 4: group | consumer | (id | delivered u64 | times u32)…
+//! released = 5: group | (id | times u32)…                     in the order of their release
+//! retention = 6: seconds u64 | most names u64 | names ever added u64
+//! message  = 7: producer | name | id | added at u64           oldest first
 //! id       = ms u64 | seq u64;   names and values = length u32 | bytes
 //! ```
 
 use std::borrow::Borrow;
 use std::sync::atomic::Ordering;
 
-use super::{Counters, Group, Stream, StreamEntry, StreamId};
+use super::{Counters, Group, Remembered, Retention, Stream, StreamEntry, StreamId};
 
 const COUNTERS: u8 = 0;
 const ENTRY: u8 = 1;
 const GROUP: u8 = 2;
 const CONSUMER: u8 = 3;
 const PENDING: u8 = 4;
+const RELEASED: u8 = 5;
+const RETENTION: u8 = 6;
+const MESSAGE: u8 = 7;
 
 /// Most pending entries in one item.
 const PENDING_MAX: usize = 1000;
@@ -52,11 +58,23 @@ pub(crate) fn entry_item<'i>(item: &'i mut Vec<u8>, entry: &StreamEntry<'_>) -> 
     item
 }
 
+/// The item of a message that a stream remembers.
+pub(crate) fn message_item(message: &Remembered) -> Vec<u8> {
+    let mut item = vec![MESSAGE];
+    put(&mut item, &message.producer);
+    put(&mut item, &message.name);
+    put_id(&mut item, message.id);
+    put_number(&mut item, message.at_ms);
+    item
+}
+
 /// Iterator over the items of a group.
 pub(crate) struct GroupItems<G> {
     name: Box<[u8]>,
     group: G,
     is_begun: bool,
+    /// Number of released entries that are written.
+    released: usize,
     /// The consumers still to come.
     consumers: std::vec::IntoIter<u32>,
     /// The consumer whose pending entries are being written, and the first of them that is still to come.
@@ -67,7 +85,7 @@ impl<G: Borrow<Group>> GroupItems<G> {
     /// The items of this group, which has this name.
     pub(crate) fn new(name: &[u8], group: G) -> Self {
         let consumers = group.borrow().consumer_numbers().into_iter();
-        Self { name: name.into(), group, is_begun: false, consumers, pending: None }
+        Self { name: name.into(), group, is_begun: false, released: 0, consumers, pending: None }
     }
 }
 
@@ -83,6 +101,16 @@ impl<G: Borrow<Group>> Iterator for GroupItems<G> {
             put_id(&mut item, group.last_id());
             item.push(u8::from(group.entries_read().is_some()));
             put_number(&mut item, group.entries_read().unwrap_or(0));
+            return Some(item);
+        }
+        if self.released < group.released_len() {
+            item.push(RELEASED);
+            put(&mut item, &self.name);
+            for pending in group.released_from(self.released).take(PENDING_MAX) {
+                put_id(&mut item, pending.id);
+                item.extend_from_slice(&pending.count.to_le_bytes());
+            }
+            self.released += PENDING_MAX;
             return Some(item);
         }
         if let Some((number, from)) = self.pending.take()
@@ -122,9 +150,11 @@ impl Stream {
     pub(crate) fn item_count(&self) -> usize {
         let of_consumer = |pending: usize| 1 + pending.div_ceil(PENDING_MAX);
         let of_groups = self.groups().map(|(_, group)| {
-            1 + group.consumers().map(|consumer| of_consumer(consumer.pending_len())).sum::<usize>()
+            let of_consumers = group.consumers().map(|consumer| of_consumer(consumer.pending_len()));
+            1 + group.released_len().div_ceil(PENDING_MAX) + of_consumers.sum::<usize>()
         });
-        1 + self.len() + of_groups.sum::<usize>()
+        let of_idempotency = self.idempotency().map_or(0, |known| 1 + known.name_count());
+        1 + self.len() + of_groups.sum::<usize>() + of_idempotency
     }
 
     /// The counters as an item.
@@ -137,9 +167,27 @@ impl Stream {
         item
     }
 
+    /// The retention as an item; `None` when the stream has none.
+    pub(crate) fn retention_item(&self) -> Option<Vec<u8>> {
+        let known = self.idempotency()?;
+        let Retention { duration_s, names_max } = known.retention();
+        let mut item = vec![RETENTION];
+        [duration_s, names_max, known.added()].into_iter().for_each(|number| put_number(&mut item, number));
+        Some(item)
+    }
+
+    /// The messages that the stream remembers, oldest first.
+    pub(crate) fn messages(&self) -> impl Iterator<Item = &Remembered> {
+        self.idempotency().into_iter().flat_map(|known| known.remembered())
+    }
+
     /// Calls `each` with all items except the entries.
     pub(crate) fn items_without_entries(&self, mut each: impl FnMut(&[u8])) {
         each(&self.counters_item());
+        self.retention_item()
+            .into_iter()
+            .chain(self.messages().map(message_item))
+            .for_each(|item| each(&item));
         for (name, group) in self.groups() {
             GroupItems::new(name, group).for_each(|item| each(&item));
         }
@@ -165,6 +213,9 @@ impl Stream {
             GROUP => self.take_group(&mut reader),
             CONSUMER => self.take_consumer(&mut reader),
             PENDING => self.take_pending(&mut reader),
+            RELEASED => self.take_released(&mut reader),
+            RETENTION => self.take_retention(&mut reader),
+            MESSAGE => self.take_message(&mut reader),
             _ => None,
         };
         taken == Some(true) && reader.0.is_empty()
@@ -203,6 +254,39 @@ impl Stream {
         let (seen_ms, active_ms) = (reader.number()?, reader.number()?);
         let is_new = self.add_consumer(group, name, seen_ms)?;
         self.group(group)?.consumer(name)?.active_ms.store(active_ms, Ordering::Relaxed);
+        Some(is_new)
+    }
+
+    fn take_released(&mut self, reader: &mut Reader<'_>) -> Option<bool> {
+        let group = reader.bytes()?;
+        self.group(group)?;
+        while !reader.0.is_empty() {
+            let (id, count) = (reader.id()?, u32::from_le_bytes(reader.array()?));
+            if self.group(group)?.pending(id).is_some() {
+                return Some(false);
+            }
+            self.release(group, &[(id, count)])?;
+        }
+        Some(true)
+    }
+
+    fn take_retention(&mut self, reader: &mut Reader<'_>) -> Option<bool> {
+        let (duration_s, names_max, added) = (reader.number()?, reader.number()?, reader.number()?);
+        let is_new = self.idempotency.is_none();
+        if is_new {
+            self.set_retention(Retention { duration_s, names_max });
+            self.idempotency.as_mut()?.added = added;
+        }
+        Some(is_new)
+    }
+
+    fn take_message(&mut self, reader: &mut Reader<'_>) -> Option<bool> {
+        let (producer, name, id, at_ms) = (reader.bytes()?, reader.bytes()?, reader.id()?, reader.number()?);
+        let known = self.idempotency.as_mut()?;
+        let is_new = known.number_of(producer, name).is_none();
+        if is_new {
+            known.add(producer, name, id, at_ms);
+        }
         Some(is_new)
     }
 
@@ -268,6 +352,10 @@ mod tests {
         stream.add_consumer(b"workers", b"idle", 5);
         assert_eq!(stream.deliver(b"workers", b"busy", id(2500), 77), Some(2492));
         assert_eq!(stream.acknowledge(b"workers", &[id(8), id(9), id(3000)]), Some(2));
+        let released: Vec<_> = (100..1200).rev().map(|ms| (id(ms), 3)).collect();
+        stream.release(b"workers", &released);
+        stream.set_retention(Retention { duration_s: 5, names_max: 2 });
+        (1..=3).for_each(|ms| stream.remember(b"producer", &[ms], id(ms.into()), ms.into()).unwrap());
         stream
     }
 
@@ -284,6 +372,14 @@ mod tests {
         stream.deliver(b"workers", b"busy", id(3), 77);
         let mut written = Vec::new();
         stream.items(|item| written.push((format!("item {}", written.len()), item.to_vec())));
+        stream.release(b"workers", &[(id(3), 1), (id(1), 0)]);
+        stream.set_retention(Retention { duration_s: 5, names_max: 2 });
+        stream.remember(b"producer", b"name", id(4), 78);
+        stream.items(|item| {
+            if item[0] >= RELEASED {
+                written.push((format!("item {}", written.len()), item.to_vec()));
+            }
+        });
         samples::check("stream-items", &written);
     }
 
@@ -307,7 +403,7 @@ mod tests {
         let stream = stream();
         let mut items = Vec::new();
         stream.items(|item| items.push(item.to_vec()));
-        for item in &items[..8] {
+        for item in &items[..13] {
             for length in 0..item.len().min(200) {
                 let mut other = Stream::default();
                 other.add_item(&items[0]);

@@ -3,6 +3,7 @@
 mod entries;
 mod groups;
 mod id;
+mod idempotency;
 mod node;
 mod values;
 /// A stream as items of the value format.
@@ -11,8 +12,10 @@ pub(crate) mod items;
 use std::collections::BTreeMap;
 
 pub(crate) use entries::Entries;
-pub use groups::{Consumer, Group, Pending};
+pub use groups::{Consumer, DELIVERIES_MAX, Group, Pending};
 pub use id::StreamId;
+pub(crate) use idempotency::Remembered;
+pub use idempotency::{Idempotency, Retention};
 pub(crate) use node::Node;
 pub use node::{Pairs, StreamEntry};
 pub use values::FieldValue;
@@ -35,6 +38,8 @@ pub struct Stream {
     counters: Counters,
     groups: BTreeMap<Box<[u8]>, Group>,
     groups_memory: usize,
+    /// `None` until the stream has a retention of its own.
+    idempotency: Option<Box<Idempotency>>,
 }
 
 /// The entries that XTRIM keeps.
@@ -124,11 +129,16 @@ impl Stream {
         self.groups.iter().map(|(name, group)| (&**name, group))
     }
 
+    /// The messages that the stream remembers; `None` when it has never been asked to.
+    pub fn idempotency(&self) -> Option<&Idempotency> {
+        self.idempotency.as_deref()
+    }
+
     /// Whether `from` or a later entry was deleted one by one. Then the number of entries cannot be found by
     /// subtraction.
     fn has_holes_from(&self, from: StreamId) -> bool {
         let deleted = self.counters.max_deleted;
-        !self.is_empty() && deleted != StreamId::MIN && self.first_entry_id() <= deleted && from <= deleted
+        !self.is_empty() && deleted != StreamId::MIN && from <= deleted
     }
 
     /// Number of entries ever added up to this ID; `None` when it is not known.
@@ -139,6 +149,7 @@ impl Stream {
         match () {
             () if added == 0 => Some(0),
             () if self.is_empty() && id <= last_id => Some(added),
+            () if id != StreamId::MIN && id < max_deleted => None,
             () if id == last_id => Some(added),
             () if id > last_id => None,
             () if has_no_holes && id < first => Some(added.saturating_sub(self.len() as u64)),
@@ -147,20 +158,32 @@ impl Stream {
         }
     }
 
-    /// The new [`Group::entries_read`] of a group that has read `entries_read` entries and is now given the
-    /// entry `id`.
-    pub fn read_after(&self, entries_read: Option<u64>, id: StreamId) -> Option<u64> {
-        match entries_read {
-            Some(read) if !self.has_holes_from(id) => Some(read + 1),
-            _ => self.added_up_to(id),
+    /// Whether no entry after `id` was deleted or trimmed, so that counting on from `id` gives the right
+    /// number.
+    fn is_whole_after(&self, id: StreamId) -> bool {
+        id >= self.first_entry_id() && !self.has_holes_from(id)
+    }
+
+    /// The new [`Group::entries_read`] of the group when it is given the next `count` entries.
+    pub fn read_after(&self, group: &Group, count: usize) -> Option<u64> {
+        let (mut read, mut last) = (group.entries_read(), group.last_id());
+        let mut ids = self.range(last.next()?, StreamId::MAX).map(|entry| entry.id);
+        for left in (1..=count as u64).rev() {
+            if let Some(read) = read.filter(|_| self.is_whole_after(last)) {
+                return Some(read + left);
+            }
+            last = ids.next()?;
+            read = self.added_up_to(last);
         }
+        read
     }
 
     /// Number of entries that the group has still to read; `None` when it is not known.
     pub fn lag(&self, group: &Group) -> Option<i64> {
-        let added = self.counters.added;
+        let Counters { added, max_deleted, .. } = self.counters;
         let read = match group.entries_read() {
-            _ if added == 0 => return Some(0),
+            _ if added == 0 || self.is_empty() => return Some(0),
+            _ if group.last_id().max(max_deleted) < self.first_entry_id() => return Some(self.len() as i64),
             Some(read) if !self.has_holes_from(group.last_id()) => read,
             _ => self.added_up_to(group.last_id())?,
         };
@@ -169,7 +192,29 @@ impl Stream {
 
     /// Memory of the stream in bytes, known without a walk.
     pub fn memory_bytes(&self) -> usize {
-        size_of::<Self>() + self.entries.memory_bytes() + self.groups_memory
+        let of_idempotency = self.idempotency().map_or(0, Idempotency::memory_bytes);
+        size_of::<Self>() + self.entries.memory_bytes() + self.groups_memory + of_idempotency
+    }
+
+    /// Sets how long messages are remembered, and forgets all that are remembered now.
+    pub(crate) fn set_retention(&mut self, retention: Retention) {
+        match &mut self.idempotency {
+            Some(known) => known.begin_again(retention),
+            None => self.idempotency = Some(Box::new(Idempotency::new(retention))),
+        }
+    }
+
+    /// Remembers that a producer's message became the entry `id`. `None` when the stream has no retention.
+    pub(crate) fn remember(&mut self, producer: &[u8], name: &[u8], id: StreamId, at_ms: u64) -> Option<()> {
+        let known = self.idempotency.as_mut()?;
+        known.add(producer, name, id, at_ms);
+        known.added = known.added.saturating_add(1);
+        Some(())
+    }
+
+    /// Forgets the oldest `count` messages; `false` when there are fewer, and then nothing is changed.
+    pub(crate) fn forget_oldest(&mut self, count: u64) -> bool {
+        self.idempotency.as_mut().is_some_and(|known| known.forget_oldest(count))
     }
 
     /// Adds an entry. `false` when its ID is not greater than all before it, or it has no fields; then
@@ -283,6 +328,12 @@ impl Stream {
             let (number, _) = group.get_or_add_consumer(consumer, at_ms);
             entries.for_each(|(id, count)| group.deliver(id, number, at_ms, count));
         })
+    }
+
+    /// Makes these entries pending for no consumer, each with its number of deliveries. `None` when the group
+    /// does not exist.
+    pub(crate) fn release(&mut self, group: &[u8], entries: &[(StreamId, u32)]) -> Option<()> {
+        self.change_group(group, |group| entries.iter().for_each(|(id, count)| group.release(*id, *count)))
     }
 
     /// Acknowledges entries; returns how many of them were pending. `None` when the group does not exist.

@@ -1,0 +1,212 @@
+//! What a stream remembers so that an XADD with IDMP that is sent again adds no second entry: for each
+//! producer the names (idempotent IDs) of its newest messages, and the entries that they became.
+//!
+//! A name is forgotten when its producer has too many newer ones, or when it has expired. It outlives its
+//! entry.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::id::StreamId;
+
+/// Memory of a name besides its bytes: its places in three collections, which are about half full, and its
+/// reference counts.
+const NAME_BYTES: usize =
+    2 * (size_of::<(u64, Remembered)>() + size_of::<(Arc<[u8]>, u64)>() + size_of::<u64>()) + 16;
+/// Memory of a producer besides its bytes. Its tree of names begins with room for eleven.
+const PRODUCER_BYTES: usize =
+    2 * size_of::<(Arc<[u8]>, Producer)>() + 11 * size_of::<(Arc<[u8]>, u64)>() + 16;
+
+/// How long a stream remembers names, and how many.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Retention {
+    /// Seconds after which a name expires.
+    pub duration_s: u64,
+    /// Most names of one producer.
+    pub names_max: u64,
+}
+
+impl Retention {
+    /// The most that a client or the configuration may ask for.
+    pub const MAX: Self = Self { duration_s: 86_400, names_max: 10_000 };
+}
+
+/// A producer's message, and the entry that it became.
+#[derive(Clone)]
+pub(crate) struct Remembered {
+    pub(crate) producer: Arc<[u8]>,
+    pub(crate) name: Arc<[u8]>,
+    pub(crate) id: StreamId,
+    pub(crate) at_ms: u64,
+}
+
+#[derive(Default)]
+struct Producer {
+    /// Keys of [`Idempotency::by_age`], by the message's name.
+    numbers: BTreeMap<Arc<[u8]>, u64>,
+    /// The same keys, ascending.
+    by_age: VecDeque<u64>,
+}
+
+/// The messages that a stream remembers.
+pub struct Idempotency {
+    retention: Retention,
+    /// By a number that grows, oldest first. Their times never fall.
+    by_age: BTreeMap<u64, Remembered>,
+    producers: BTreeMap<Arc<[u8]>, Producer>,
+    pub(super) added: u64,
+    /// Only for operators. It is not part of the state, so that a repeated message needs no record.
+    duplicates: AtomicU64,
+    memory: usize,
+}
+
+impl Idempotency {
+    pub(super) fn new(retention: Retention) -> Self {
+        let (by_age, producers) = Default::default();
+        Self { retention, by_age, producers, added: 0, duplicates: AtomicU64::new(0), memory: 0 }
+    }
+
+    /// How long it remembers names, and how many.
+    pub fn retention(&self) -> Retention {
+        self.retention
+    }
+
+    /// Number of producers of which it has a name.
+    pub fn producer_count(&self) -> usize {
+        self.producers.len()
+    }
+
+    /// Number of names of all producers.
+    pub fn name_count(&self) -> usize {
+        self.by_age.len()
+    }
+
+    /// Number of names that were ever added.
+    pub fn added(&self) -> u64 {
+        self.added
+    }
+
+    /// Number of repeated messages that this node has seen since it loaded the stream.
+    pub fn duplicates(&self) -> u64 {
+        self.duplicates.load(Ordering::Relaxed)
+    }
+
+    /// Counts a repeated message.
+    pub fn count_duplicate(&self) {
+        self.duplicates.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The entry that this message became; `None` when its name is not known, or has expired.
+    pub fn entry_of(&self, producer: &[u8], name: &[u8], now_ms: u64) -> Option<StreamId> {
+        let known = &self.by_age[&self.number_of(producer, name)?];
+        (self.expiry_ms(known) > now_ms).then_some(known.id)
+    }
+
+    /// All messages, oldest first.
+    pub(crate) fn remembered(&self) -> impl Iterator<Item = &Remembered> {
+        self.by_age.values()
+    }
+
+    /// When the names expire, in ms since 1970, soonest first.
+    pub(crate) fn expiries_ms(&self) -> impl Iterator<Item = u64> {
+        self.remembered().map(|known| self.expiry_ms(known))
+    }
+
+    fn expiry_ms(&self, known: &Remembered) -> u64 {
+        known.at_ms.saturating_add(self.retention.duration_s.saturating_mul(1000))
+    }
+
+    pub(super) fn number_of(&self, producer: &[u8], name: &[u8]) -> Option<u64> {
+        self.producers.get(producer)?.numbers.get(name).copied()
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.memory
+    }
+
+    /// Forgets all names, and goes on with this retention.
+    pub(super) fn begin_again(&mut self, retention: Retention) {
+        let (added, duplicates) = (self.added, AtomicU64::new(self.duplicates()));
+        let before = std::mem::replace(self, Self { added, duplicates, ..Self::new(retention) });
+        let bytes = before.memory_bytes();
+        crate::deferred_free::free_later(before, bytes);
+    }
+
+    /// Remembers a message.
+    pub(super) fn add(&mut self, producer: &[u8], name: &[u8], id: StreamId, at_ms: u64) {
+        // A name comes again only when it has expired. Then the producer's older ones have expired, too.
+        while self.producers.get(producer).is_some_and(|known| {
+            known.by_age.len() as u64 >= self.retention.names_max || known.numbers.contains_key(name)
+        }) {
+            self.forget_oldest_of(producer);
+        }
+        // After the clock was set back, a name is kept longer. So the oldest is always the next to expire.
+        let (number, at_ms) = match self.by_age.last_key_value() {
+            Some((number, newest)) => (number + 1, at_ms.max(newest.at_ms)),
+            None => (0, at_ms),
+        };
+        let producer = match self.producers.get_key_value(producer) {
+            Some((shared, _)) => shared.clone(),
+            None => {
+                self.memory += PRODUCER_BYTES + producer.len();
+                producer.into()
+            }
+        };
+        let name: Arc<[u8]> = name.into();
+        self.memory += NAME_BYTES + name.len();
+        let known = self.producers.entry(producer.clone()).or_default();
+        known.numbers.insert(name.clone(), number);
+        known.by_age.push_back(number);
+        self.by_age.insert(number, Remembered { producer, name, id, at_ms });
+    }
+
+    /// Forgets the oldest `count` names; `false` when there are fewer, and then nothing is changed.
+    pub(super) fn forget_oldest(&mut self, count: u64) -> bool {
+        let fits = count <= self.by_age.len() as u64;
+        for _ in (0..count).take_while(|_| fits) {
+            let oldest = self.remembered().next().expect("there are as many").producer.clone();
+            self.forget_oldest_of(&oldest);
+        }
+        fits
+    }
+
+    fn forget_oldest_of(&mut self, producer: &[u8]) {
+        let known = self.producers.get_mut(producer).expect("the caller has found the producer");
+        let number = known.by_age.pop_front().expect("a producer has a name");
+        let oldest = self.by_age.remove(&number).expect("both collections have the same names");
+        known.numbers.remove(&oldest.name);
+        self.memory -= NAME_BYTES + oldest.name.len();
+        if known.by_age.is_empty() {
+            self.producers.remove(producer);
+            self.memory -= PRODUCER_BYTES + producer.len();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_bounded_for_each_producer_and_their_memory_is_counted() {
+        let mut known = Idempotency::new(Retention { duration_s: 1, names_max: 10 });
+        let empty = known.memory_bytes();
+        for ms in 0..900u64 {
+            known.add(&[ms as u8 % 2], &[ms as u8; 1000], StreamId { ms, seq: 0 }, ms);
+        }
+        assert_eq!((known.producer_count(), known.name_count()), (2, 20));
+        assert!((20_000..30_000).contains(&known.memory_bytes()), "{}", known.memory_bytes());
+        assert_eq!(known.expiries_ms().next(), Some(1880));
+        assert!(!known.forget_oldest(21) && known.forget_oldest(20));
+        assert_eq!((known.producer_count(), known.memory_bytes()), (0, empty));
+    }
+
+    #[test]
+    fn names_expire_oldest_first_even_if_the_clock_is_set_back() {
+        let mut known = Idempotency::new(Retention { duration_s: 1, names_max: 10 });
+        known.add(b"p", b"first", StreamId::MIN, 5000);
+        known.add(b"q", b"second", StreamId::MAX, 10);
+        assert!(known.expiries_ms().eq([6000, 6000]));
+    }
+}
