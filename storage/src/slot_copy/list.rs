@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::mutation::{ListEnd, Mutation};
 use crate::mutations_of;
 use crate::types::List;
+use crate::types::list::Bookmark;
 use crate::types::value_format::PartWriter;
 
 /// The elements left to copy are `[next, end)` of the list as it is now, followed by `tail`.
@@ -16,19 +17,30 @@ pub(super) struct ListWalk {
     /// The old values of elements that were overwritten, by that number.
     replaced: BTreeMap<i64, Box<[u8]>>,
     tail: VecDeque<Box<[u8]>>,
+    /// Where the last step began, unless the list has changed since.
+    bookmark: Option<Bookmark>,
 }
 
 impl ListWalk {
     /// A copy of a list of this length.
     pub(super) fn new(length: usize) -> Self {
-        Self { next: 0, end: length, shift: 0, replaced: BTreeMap::new(), tail: VecDeque::new() }
+        Self {
+            next: 0,
+            end: length,
+            shift: 0,
+            replaced: BTreeMap::new(),
+            tail: VecDeque::new(),
+            bookmark: None,
+        }
     }
 
     pub(super) fn step(&mut self, list: Option<&List>, budget: usize, part: &mut PartWriter) -> bool {
         if let Some(list) = list {
-            // In pieces of 64 elements, because an element may be of any size.
-            while self.next < self.end && part.len() < budget {
-                self.copy_up_to(list, self.end.min(self.next + 64), part);
+            let mut elements = list.range_after(&mut self.bookmark, self.next, self.end - self.next);
+            while part.len() < budget
+                && let Some(element) = elements.next()
+            {
+                self.copy_next(element, part);
             }
         } else {
             self.next = self.end;
@@ -41,12 +53,14 @@ impl ListWalk {
     }
 
     fn copy_up_to(&mut self, list: &List, until: usize, part: &mut PartWriter) {
-        let (next, shift) = (self.next, self.shift);
-        for (index, element) in list.range(next, until - next).enumerate() {
-            let replaced = self.replaced.remove(&((next + index) as i64 + shift));
-            part.item(&[replaced.as_deref().unwrap_or(element)]);
-        }
-        self.next = until;
+        list.range(self.next, until - self.next).for_each(|element| self.copy_next(element, part));
+    }
+
+    /// Copies the element at `next`, which is `element` now.
+    fn copy_next(&mut self, element: &[u8], part: &mut PartWriter) {
+        let replaced = self.replaced.remove(&(self.next as i64 + self.shift));
+        part.item(&[replaced.as_deref().unwrap_or(element)]);
+        self.next += 1;
     }
 
     /// Moves the elements from `from` on that are left to copy to `tail`.
@@ -61,6 +75,7 @@ impl ListWalk {
     }
 
     pub(super) fn save_before(&mut self, list: &List, mutation: &Mutation<'_>, part: &mut PartWriter) {
+        self.bookmark = None;
         match mutation {
             Mutation::ListPush { end: ListEnd::Left, values, .. } => self.moved_up(values.len()),
             Mutation::ListPop { end: ListEnd::Left, count, .. } => self.cut_head(list, *count as usize, part),
@@ -148,5 +163,25 @@ impl ListWalk {
             }
         }
         self.moved_down(indexes.iter().filter(|index| (**index as usize) < self.next).count());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::ValueRef;
+    use crate::types::list::NODES_PASSED;
+
+    #[test]
+    fn a_copy_in_many_steps_passes_each_node_of_the_list_once() {
+        let (mut list, nodes) = (List::default(), 1000);
+        (0..nodes * 128).for_each(|_| list.push(ListEnd::Right, b"element"));
+        let (mut walk, mut part) = (ListWalk::new(list.len()), PartWriter::like(ValueRef::List(&list)));
+        let (before, mut steps) = (NODES_PASSED.get(), 1);
+        while !walk.step(Some(&list), part.len() + 2000, &mut part) {
+            steps += 1;
+        }
+        let passed = NODES_PASSED.get() - before;
+        assert!(steps > 400 && passed <= nodes + steps, "{passed} nodes in {steps} steps");
     }
 }

@@ -42,6 +42,19 @@ struct Nodes {
     tail: TailOffsets,
 }
 
+/// The beginning of a node, from which a search by index can go on. Any change of the list makes it wrong.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Bookmark {
+    node: usize,
+    index: usize,
+}
+
+#[cfg(test)]
+thread_local! {
+    /// Number of nodes that searches by index have passed.
+    pub(crate) static NODES_PASSED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 impl Default for List {
     fn default() -> Self {
         Self(SmallOrLarge::small(Packed::empty()))
@@ -121,12 +134,27 @@ impl List {
 
     /// `length` elements from `start` on, fewer when the list ends.
     pub fn range(&self, start: usize, length: usize) -> impl Iterator<Item = &[u8]> {
+        self.range_after(&mut None, start, length)
+    }
+
+    /// As [`Self::range`]. The search for `start` begins at `bookmark`, which must not be behind it, and moves
+    /// the bookmark there. So a walk in many steps passes each node once.
+    pub(crate) fn range_after<'l>(
+        &'l self,
+        bookmark: &mut Option<Bookmark>,
+        start: usize,
+        length: usize,
+    ) -> impl Iterator<Item = &'l [u8]> + use<'l> {
         let (first, place, rest) = match self.0.view() {
             Kind::Small(packed) => (Some(packed), start, None),
             Kind::Large(nodes) => {
                 let nodes = nodes.header();
-                let (node, place) =
-                    if start < nodes.length { nodes.locate(start) } else { (nodes.nodes.len(), 0) };
+                let (node, place) = match *bookmark {
+                    _ if start >= nodes.length => (nodes.nodes.len(), 0),
+                    Some(from) => nodes.locate_after(from, start),
+                    None => nodes.locate(start),
+                };
+                *bookmark = Some(Bookmark { node, index: start - place });
                 let after = (node + 1).min(nodes.nodes.len());
                 (nodes.nodes.get(node).map(|node| &node.packed), place, Some(nodes.nodes.range(after..)))
             }
@@ -254,20 +282,29 @@ impl Nodes {
     /// must be below the length.
     fn locate(&self, index: usize) -> (usize, usize) {
         if index <= self.length / 2 {
-            let mut left = index;
-            for (node, Node { count, .. }) in self.nodes.iter().enumerate() {
-                match left.checked_sub(*count as usize) {
-                    Some(less) => left = less,
-                    None => return (node, left),
-                }
+            return self.locate_after(Bookmark::default(), index);
+        }
+        let mut after = self.length;
+        for (node, Node { count, .. }) in self.nodes.iter().enumerate().rev() {
+            #[cfg(test)]
+            NODES_PASSED.set(NODES_PASSED.get() + 1);
+            after -= *count as usize;
+            if index >= after {
+                return (node, index - after);
             }
-        } else {
-            let mut after = self.length;
-            for (node, Node { count, .. }) in self.nodes.iter().enumerate().rev() {
-                after -= *count as usize;
-                if index >= after {
-                    return (node, index - after);
-                }
+        }
+        unreachable!("indexes are below the length")
+    }
+
+    /// As [`Self::locate`], for an index that is not before `from`.
+    fn locate_after(&self, from: Bookmark, index: usize) -> (usize, usize) {
+        let mut left = index - from.index;
+        for (passed, Node { count, .. }) in self.nodes.range(from.node..).enumerate() {
+            #[cfg(test)]
+            NODES_PASSED.set(NODES_PASSED.get() + 1);
+            match left.checked_sub(*count as usize) {
+                Some(less) => left = less,
+                None => return (from.node + passed, left),
             }
         }
         unreachable!("indexes are below the length")
