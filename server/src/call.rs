@@ -150,7 +150,8 @@ impl<'c> Call<'c> {
     /// Has the client notified when one of the keys changes.
     #[inline(never)]
     fn note_read(&self, node: &Node, session: &Session) {
-        if session.may_cache_reads() {
+        // The cursor of CLUSTERSCAN is routed like a key, but it is none.
+        if session.may_cache_reads() && self.id != CommandId::Clusterscan {
             node.tracking.note_read(session.info.id, self.keys());
         }
     }

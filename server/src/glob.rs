@@ -1,6 +1,8 @@
 //! Patterns with `*`, `?`, `[a-z]`, `[^a-z]` and `\`, as KEYS, the scans and CONFIG GET take them (Redis:
 //! `stringmatchlen`).
 
+use holdfast_ids::{SlotId, hash_tag};
+
 /// Whether `text` matches `pattern`.
 ///
 /// An asterisk takes as little as possible, one byte more at each try. Only the last asterisk ever has to be
@@ -33,6 +35,13 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 /// As [`matches()`], but upper and lower case are the same.
 pub fn matches_ignoring_case(pattern: &[u8], text: &[u8]) -> bool {
     matches(&pattern.to_ascii_lowercase(), &text.to_ascii_lowercase())
+}
+
+/// The slot of all keys that match the pattern, if it has a hash tag before its first wildcard, or no wildcard.
+pub fn only_slot(pattern: &[u8]) -> Option<SlotId> {
+    let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
+    let is_decided = literal.len() == pattern.len() || hash_tag(literal).len() < literal.len();
+    is_decided.then(|| SlotId::of_key(literal))
 }
 
 /// If the element of the pattern at `at` matches the byte: where the pattern goes on.

@@ -2,6 +2,8 @@
 //! channels `__keyspace@<database>__:<key>` and `__keyevent@<database>__:<event>`. Only clients of this node
 //! get them, as in Redis.
 
+mod misses;
+
 use std::cell::RefCell;
 
 use holdfast_ids::DatabaseId;
@@ -9,8 +11,9 @@ use holdfast_replication::Published;
 use holdfast_storage::mutation::{DeleteReason, Expiry, ListEnd, Mutation};
 use holdfast_storage::slots::KeyEventListener;
 
+use self::misses::Misses;
 use crate::command_table::arguments::is;
-use crate::command_table::{CommandId, Flag, keys};
+use crate::command_table::{CommandId, keys};
 use crate::config::{Config, KeyEvents};
 use crate::key_event_queue::Publication;
 use crate::resp::Arguments;
@@ -37,6 +40,9 @@ struct State {
     sorted_set_event: &'static str,
     /// The present command sets fields of a hash, and they expire when they did before.
     keeps_expiry: bool,
+    /// The present command is an INCREX with BYFLOAT.
+    adds_float: bool,
+    misses: Misses,
     events: Vec<Event>,
     /// How many of `events` come from commands before the present one.
     earlier: usize,
@@ -93,6 +99,10 @@ impl KeyEventListener for Recorder {
         state.command = request.first().and_then(|name| CommandId::lookup(name));
         state.earlier = state.events.len();
         state.sorted_set_event = state.command.map_or("zadd", |id| sorted_set_event(id, request));
+        state.adds_float = state.command == Some(CommandId::Increx)
+            && request.iter().skip(2).any(|word| is(word, "BYFLOAT"));
+        let reporting = state.command.filter(|_| self.wanted.has('m'));
+        state.misses = reporting.map_or(Misses::Unreported, |id| Misses::of(id, request));
         state.keeps_expiry = match state.command {
             Some(CommandId::Hincrby | CommandId::Hincrbyfloat) => true,
             Some(CommandId::Hsetex) => {
@@ -121,7 +131,7 @@ impl KeyEventListener for Recorder {
 
     fn missed(&self, database: DatabaseId, key: &[u8]) {
         let state = &mut *self.state.borrow_mut();
-        let reads = state.command.is_some_and(|id| id.spec().has(Flag::Readonly));
+        let reads = state.misses.note(key);
         let is_noted = || state.events.last().is_some_and(|last| last.class == 'm' && *last.key == *key);
         if reads && !is_noted() {
             self.note(state, 'm', "keymiss", database, key);
@@ -166,6 +176,7 @@ impl Recorder {
                 // for that.
                 return;
             }
+            Mutation::SetString { .. } if state.adds_float => ('$', "incrbyfloat"),
             Mutation::SetString { .. } | Mutation::SetInteger { .. } | Mutation::SpliceString { .. } => {
                 ('$', string_event(command))
             }
@@ -177,6 +188,7 @@ impl Recorder {
                 Some(CommandId::Spop) => ('s', "spop"),
                 Some(id) if id.spec().name.starts_with('z') && !stores => ('z', sorted_set_event),
                 Some(id) if id.spec().name.starts_with("bz") => ('z', sorted_set_event),
+                Some(id) if deletes_by_past_time(id) => ('x', "expired"),
                 Some(CommandId::Move) => ('g', "move_from"),
                 Some(CommandId::Rename | CommandId::Renamenx) => ('g', "rename_from"),
                 _ => ('g', "del"),
@@ -257,6 +269,13 @@ impl Recorder {
             self.note(state, 'g', "del", database, key);
         }
     }
+}
+
+/// Whether the command deletes its key only when it is given a time in the past. Valkey 9 calls that
+/// `expired`, and Redis 8 `del`. For RESTORE both say `del`.
+fn deletes_by_past_time(id: CommandId) -> bool {
+    use CommandId as Id;
+    matches!(id, Id::Expire | Id::Pexpire | Id::Expireat | Id::Pexpireat | Id::Set | Id::Getex | Id::Msetex)
 }
 
 fn string_event(command: Option<CommandId>) -> &'static str {

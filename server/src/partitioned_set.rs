@@ -59,6 +59,11 @@ static TAGS: LazyLock<Box<[u32]>> = LazyLock::new(|| {
     tags
 });
 
+/// A number whose decimal digits hash to the slot.
+pub fn tag_of(slot: SlotId) -> u32 {
+    TAGS[slot.index()]
+}
+
 /// The id of a partitioned sorted set.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct SetId(pub u128);
@@ -77,7 +82,7 @@ fn is_id(text: &[u8]) -> bool {
 /// A key of a set in a slot.
 fn key_in(slot: SlotId, kind: &str, id: &str) -> Vec<u8> {
     let mut tag = itoa::Buffer::new();
-    ["{", tag.format(TAGS[slot.index()]), "}", kind, ":", id].concat().into_bytes()
+    ["{", tag.format(tag_of(slot)), "}", kind, ":", id].concat().into_bytes()
 }
 
 impl SetId {

@@ -86,7 +86,7 @@ fn keyspace_events_equal_those_of_redis() {
             "GETDEL k",
             "EXPIRE a 100",
             "PERSIST a",
-            "EXPIRE a -1",
+            "DEL a",
             "DEL b none",
             "RPUSH l 1 2 3 4 5 6 7 8",
             "LPUSHX l 0",
@@ -172,6 +172,32 @@ fn only_the_configured_classes_of_keyspace_events_are_published() {
         "Em",
         &["GET none", "SET k v", "GET k", "MGET none k none2", "EXISTS none", "TTL none"],
     );
+    assert_same_events(
+        "Em",
+        &[
+            "GETSET a v",
+            "SET b v GET",
+            "SET c v NX",
+            "GETDEL none",
+            "GETEX none",
+            "COPY none d",
+            "COPY a e",
+            "SUNIONSTORE d none none2",
+            "ZUNIONSTORE none 2 none none2",
+            "ZRANGESTORE d none 0 1",
+            "BITOP OR d none none2",
+            "BITFIELD none GET u8 0",
+            "BITFIELD f SET u8 0 1",
+            "PFMERGE g none",
+            "RPUSH l 1 2",
+            "SORT l BY w* STORE h",
+            "GEORADIUS none 1 1 1 m STORE d",
+            "XACK none g 1",
+            "LPOP none",
+            "INCR i",
+            "DEL none",
+        ],
+    );
     assert_same_events("Kls", &["SET k v", "RPUSH l a", "SADD s a", "DEL l"]);
     assert_same_events("lg", &["SET k v", "RPUSH l a"]);
 }
@@ -206,6 +232,30 @@ fn keyspace_events_are_published_for_expired_keys_and_blocked_pops() {
         server.ask(&mut client, "CONFIG SET notify-keyspace-events KEA");
         server.ask(&mut client, "CONFIG GET notify-keyspace-events");
     });
+}
+
+#[test]
+fn times_in_the_past_and_increx_have_the_events_of_the_newest_servers() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(BINARY, directory.path(), &["--notify-keyspace-events", "KA"]);
+    let (mut client, mut subscriber) = (node.client(), node.client());
+    subscriber.call(&["SUBSCRIBE", "__keyspace@0__:k"]);
+    for (command, events) in [
+        ("EXPIRE k -1", "expired"),
+        ("PEXPIREAT k 1", "expired"),
+        ("SET k v PXAT 1", "expired"),
+        ("GETEX k EXAT 1", "expired"),
+        ("MSETEX 1 k v PXAT 1", "expired"),
+        ("INCREX k PXAT 1", "del"),
+        ("INCREX k BYFLOAT 1.5 EX 100", "incrbyfloat expire"),
+        ("INCREX k PERSIST", "incrby persist"),
+    ] {
+        client.call(&["SETEX", "k", "1000", "1"]);
+        client.call(&command.split(' ').collect::<Vec<_>>());
+        for event in ["set", "expire"].into_iter().chain(events.split(' ')) {
+            assert_eq!(subscriber.read().expect("a message").array()[2].text(), event, "{command}");
+        }
+    }
 }
 
 #[test]

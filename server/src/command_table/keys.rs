@@ -220,6 +220,9 @@ pub fn of_command(arguments: Arguments<'_>) -> Result<Vec<KeyUse>, CommandError>
         }
         let flags = match spec.name {
             "set" => set_flags(arguments),
+            "bitfield" if bitfield_only_reads(arguments) => &[KeyFlag::Ro, KeyFlag::Access],
+            "bitfield" => &[KeyFlag::Rw, KeyFlag::Access, KeyFlag::Update],
+            "delex" if arguments.len() == 2 => &[KeyFlag::Rm, KeyFlag::Delete],
             _ => key_spec.flags,
         };
         let Some(indexes) = indexes(key_spec, arguments) else {
@@ -260,6 +263,19 @@ fn set_flags(arguments: Arguments<'_>) -> &'static [KeyFlag] {
         &[KeyFlag::Rw, KeyFlag::Access, KeyFlag::Update]
     } else {
         &[KeyFlag::Overwrite, KeyFlag::Update]
+    }
+}
+
+/// Whether a BITFIELD has no other subcommands than GET and OVERFLOW.
+pub fn bitfield_only_reads(arguments: Arguments<'_>) -> bool {
+    let mut words = arguments.get(2..).unwrap_or_default();
+    loop {
+        words = match words {
+            [] => return true,
+            [name, _, _, rest @ ..] if name.eq_ignore_ascii_case(b"get") => rest,
+            [name, _, rest @ ..] if name.eq_ignore_ascii_case(b"overflow") => rest,
+            _ => return false,
+        };
     }
 }
 
@@ -385,13 +401,17 @@ mod tests {
     }
 
     #[test]
-    fn set_with_get_reads_its_key() {
+    fn the_flags_of_a_key_follow_the_options() {
         let names = |text| {
             let words = words(text);
             of_command(&words).unwrap()[0].flags.iter().map(|flag| flag.name()).collect::<Vec<_>>()
         };
         assert_eq!(names("set k v"), ["OW", "update"]);
         assert_eq!(names("set k v get"), ["RW", "access", "update"]);
+        assert_eq!(names("bitfield k get u8 0 overflow sat"), ["RO", "access"]);
+        assert_eq!(names("bitfield k get u8 0 set u8 0 1"), ["RW", "access", "update"]);
+        assert_eq!(names("delex k"), ["RM", "delete"]);
+        assert_eq!(names("delex k ifeq v"), ["RW", "delete"]);
         assert_eq!(names("sort k store d"), ["RO", "access"]);
     }
 }

@@ -511,6 +511,7 @@ async fn members_at<M: Masters>(
 }
 
 /// ZSCAN. A cursor is that of one part, multiplied by the number of parts, plus the part's number.
+/// There are no more parts than slots, so it is exact as a double, like that of SCAN.
 async fn scan<M: Masters>(
     set: &PartitionedSet<'_, M>,
     cursor: u64,

@@ -504,11 +504,14 @@ fn scans_and_random_members_cover_the_set() {
             seen.insert(pair[0].clone());
         }
         cursor = next.clone();
+        assert!(cursor.parse::<u64>().unwrap() < 1 << 53, "{cursor} is exact as a double");
         if cursor == "0" {
             break;
         }
     }
     assert_eq!(seen.len(), 900);
+    let page = run("ZSCAN z 0 NOSCORES").elements().unwrap()[1].elements().unwrap().clone();
+    assert!(!page.is_empty() && page.iter().all(|member| seen.contains(member)), "{page:?}");
     let different = |command: &str| {
         let mut members = run(command).elements().unwrap().clone();
         let count = members.len();

@@ -85,12 +85,14 @@ impl Needs {
                 ids.clear();
                 ids.extend(SlotId::all());
             }
+            // Its cursor has routed it. It locks each slot only while it reads it.
+            _ if call.id == CommandId::Clusterscan => ids.clear(),
             _ => {}
         }
         self.reads = match call.handler {
             handler if handler.uses_declared_keys() => self.reads,
             Handler::Script(command) if command.runs() => self.reads,
-            Handler::SlotBySlot(_) => Reads::AnySlot,
+            _ if self.visits_slots => Reads::AnySlot,
             _ => Reads::Nothing,
         };
         self.check_may_list_keys(node)
@@ -154,7 +156,7 @@ impl Needs {
             scripting::functions::prepare(node, words);
         }
         self.writes |= spec.has(Flag::Write) || handler.runs_writing_script() && !node.is_replica();
-        self.visits_slots |= matches!(handler, Handler::SlotBySlot(_));
+        self.visits_slots |= matches!(handler, Handler::SlotBySlot(_)) || call.id == CommandId::Clusterscan;
         self.locks_more |= handler.may_lock_more_slots(words)
             && (node.cluster.is_none()
                 || matches!(handler, Handler::Script(_)) && node.scripts.may_use_several_slots(words));

@@ -9,8 +9,9 @@ use holdfast_storage::log::KEY_BYTES_MAX;
 
 use super::outcome::Stop;
 use crate::call::Call;
-use crate::command_table::Flag;
 use crate::command_table::errors::{CommandError, CommandResult};
+use crate::command_table::{CommandId, Flag};
+use crate::commands::cluster::scan::FIRST_CURSOR;
 use crate::node::Node;
 use crate::route::{self, Request};
 use crate::scripting;
@@ -86,6 +87,10 @@ pub(super) fn check_route(
             if spec.name == "sunsubscribe" {
                 // A subscription stays at this node when the channel's slot moves, and can only be ended
                 // here.
+                ids.clear();
+                return Ok(Routed::ANYWHERE);
+            }
+            if call.id == CommandId::Clusterscan && call.words[1] == FIRST_CURSOR.as_bytes() {
                 ids.clear();
                 return Ok(Routed::ANYWHERE);
             }

@@ -20,4 +20,4 @@ pub use cause::Cause;
 pub use database::{DATABASE_COUNT_MAX, DatabaseId};
 pub use identity::{BootId, ClusterId, Incarnation, NodeId, ParseIdError, ShardId, Zone};
 pub use position::{CommitLimit, Epoch, LogPoint, Lsn, SlotSequence};
-pub use slot::{SLOT_COUNT, SlotId, SlotRange};
+pub use slot::{SLOT_COUNT, SlotId, SlotRange, hash_tag};

@@ -351,6 +351,15 @@ impl LockedSlots<'_> {
         }
     }
 
+    /// As [`Self::visit`]. `None` while the slot is coming in from another shard, and its keys are hidden.
+    pub fn visit_if_shown<R>(&self, id: SlotId, work: impl FnOnce(&Keyspace) -> R) -> Option<R> {
+        let if_shown = |slot: &Slot| (!slot.is_hidden()).then(|| work(slot.keyspace(self.database)));
+        match self.position(id) {
+            Some(position) => if_shown(&self.held[position].slot),
+            None => self.visit_unheld(id, if_shown),
+        }
+    }
+
     /// Locks a slot that is not held, for the duration of `work`.
     fn visit_unheld<R>(&self, id: SlotId, work: impl FnOnce(&Slot) -> R) -> R {
         let may_wait = self.held.is_empty() || self.may_hold_any();

@@ -9,8 +9,9 @@ use smallvec::SmallVec;
 
 use crate::platform::random;
 
-/// Bits of a scan's cursor. The other 16 leave room for a slot number beside it.
-pub const CURSOR_BITS: u32 = 48;
+/// Bits of a scan's cursor. With the 14 bits of a slot's number beside it, a cursor is still exact as a double,
+/// in which JavaScript and Lua keep it.
+pub const CURSOR_BITS: u32 = 39;
 
 static HASHER: LazyLock<SeedableRandomState> = LazyLock::new(|| {
     if cfg!(feature = "simulation") {
@@ -37,8 +38,8 @@ pub(crate) fn hashes_of<'k>(keys: impl Iterator<Item = &'k [u8]>) -> SmallVec<[u
     keys.map(hash_of).collect()
 }
 
-/// The place of a hash in the order in which scans walk: 48 bits of the hash. Within a segment the choice of
-/// a line uses the lowest of these bits first, and the tags use none of them.
+/// The place of a hash in the order in which scans walk: bits 47 to 9 of the hash. Within a segment the
+/// choice of a line uses the hash's lowest bits, and the tags use none of these.
 pub(super) fn scan_position(hash: u64) -> u64 {
     hash.rotate_left(16) >> (64 - CURSOR_BITS)
 }

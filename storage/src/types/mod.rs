@@ -17,7 +17,7 @@ mod packed;
 /// The elements of one segment of a table.
 mod segment_table;
 /// Hashes of keys, and the order in which scans walk.
-pub(crate) mod key_hash;
+pub mod key_hash;
 /// A hash table that grows without a pause and whose scans survive growth.
 pub mod table;
 /// An ordered sequence with ranks.

@@ -150,13 +150,17 @@ fn a_page_of_a_scan_examines_few_elements_whatever_the_tables_size() {
         for number in left..size {
             take(&mut table, number);
         }
+        // Elements with the same position are shown together, which may make a page longer.
+        let positions: BTreeSet<u64> =
+            table.iter().map(|element| scan_position(hash_of(element.key()))).collect();
+        let ties = left as usize - positions.len();
         for count in [1, 10, 100] {
             let (mut cursor, mut shown, mut pages) = (0, 0, 0);
             loop {
                 let (keys, mut of_page) = (Counting(0.into()), 0);
                 cursor = table.scan(&keys, cursor, count, |_| of_page += 1);
                 assert!(keys.0.get() <= 4 * SEGMENT_MAX, "{} for {count} of {left}", keys.0.get());
-                assert!(of_page <= count && (of_page == count || cursor == 0), "{of_page}");
+                assert!(of_page <= count + ties && (of_page >= count || cursor == 0), "{of_page}");
                 (shown, pages) = (shown + of_page, pages + 1);
                 if cursor == 0 {
                     break;

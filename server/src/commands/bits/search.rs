@@ -40,30 +40,20 @@ impl Unit {
     }
 }
 
-/// BITCOUNT key [start end [BYTE|BIT]]
+/// BITCOUNT key [start [end [BYTE|BIT]]]
 pub fn bitcount(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let mut buffer = itoa::Buffer::new();
-    // As in Redis 7.0, the other arguments are not checked when the key is missing.
-    let Some(string) = data.string(arguments[1])? else {
-        reply.integer(0);
-        return Ok(());
-    };
-    let bytes = string.bytes(&mut buffer);
-    let range = match arguments[2..] {
-        [] => 0..bytes.len() * 8,
-        [start, end, ref unit @ ..] if unit.len() <= 1 => {
-            let (start, end) = (integer(start)?, integer(end)?);
-            if start < 0 && end < 0 && start > end {
-                reply.integer(0);
-                return Ok(());
-            }
-            let unit = unit.first().map_or(Ok(Unit::Bytes), |word| Unit::parse(word))?;
-            unit.range(start, end, bytes.len())
-        }
+    let (start, end, unit) = match arguments[2..] {
+        [] => (0, -1, Unit::Bytes),
+        [start] => (integer(start)?, -1, Unit::Bytes),
+        [start, end] => (integer(start)?, integer(end)?, Unit::Bytes),
+        [start, end, unit] => (integer(start)?, integer(end)?, Unit::parse(unit)?),
         _ => return Err(CommandError::Syntax),
     };
-    reply.count(count(bytes, range));
+    let mut buffer = itoa::Buffer::new();
+    let bytes = data.string(arguments[1])?.map_or(&[][..], |string| string.bytes(&mut buffer));
+    let is_reversed = start < 0 && start > end;
+    reply.count(if is_reversed { 0 } else { count(bytes, unit.range(start, end, bytes.len())) });
     Ok(())
 }
 
@@ -75,22 +65,20 @@ pub fn bitpos(context: &mut DataContext<'_, '_>) -> CommandResult {
         1 => true,
         _ => return Err(CommandError::Text("ERR The bit argument must be 1 or 0.".into())),
     };
+    let (start, unit, end) = match arguments[3..] {
+        [] => (0, Unit::Bytes, None),
+        [start] => (integer(start)?, Unit::Bytes, None),
+        [start, end] => (integer(start)?, Unit::Bytes, Some(integer(end)?)),
+        [start, end, unit] => (integer(start)?, Unit::parse(unit)?, Some(integer(end)?)),
+        _ => return Err(CommandError::Syntax),
+    };
     let mut buffer = itoa::Buffer::new();
     let Some(string) = data.string(arguments[1])? else {
         reply.integer(if wanted { -1 } else { 0 });
         return Ok(());
     };
     let bytes = string.bytes(&mut buffer);
-    let (range, has_end) = match arguments[3..] {
-        [] => (0..bytes.len() * 8, false),
-        [start] => (Unit::Bytes.range(integer(start)?, -1, bytes.len()), false),
-        [start, end, ref unit @ ..] if unit.len() <= 1 => {
-            let start = integer(start)?;
-            let unit = unit.first().map_or(Ok(Unit::Bytes), |word| Unit::parse(word))?;
-            (unit.range(start, integer(end)?, bytes.len()), true)
-        }
-        _ => return Err(CommandError::Syntax),
-    };
+    let (range, has_end) = (unit.range(start, end.unwrap_or(-1), bytes.len()), end.is_some());
     let index = match first(bytes, range.clone(), wanted) {
         Some(index) => index as i64,
         // Without an end, the zeros after the string count, too.

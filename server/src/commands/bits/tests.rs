@@ -39,14 +39,10 @@ fn mistakes_are_refused_in_redis_words_and_order() {
         GETBIT n 3
         GETBIT missing 3
         BITCOUNT s
-        BITCOUNT missing x y z
-        BITCOUNT missing 1
-        BITCOUNT t 1
         BITCOUNT t x 1
         BITCOUNT t 1 x
         BITCOUNT t 1 x BITS
         BITCOUNT t 1 2 BITS
-        BITCOUNT t -1 -2 BITS
         BITCOUNT t 1 2 BIT BIT
         BITCOUNT n
         BITCOUNT e
@@ -58,8 +54,8 @@ fn mistakes_are_refused_in_redis_words_and_order() {
         BITPOS t x
         BITPOS s 2
         BITPOS s 1
-        BITPOS missing 0 x
-        BITPOS missing 1 x
+        BITPOS missing 0 2
+        BITPOS missing 1 2
         BITPOS t 0 x
         BITPOS t 0 1 x
         BITPOS t 0 1 x BITS
@@ -170,6 +166,39 @@ fn setting_a_bit_to_its_present_value_logs_nothing() {
     ]);
     tester.run("SETBIT t 16 0");
     assert!(tester.log_end() > end);
+}
+
+#[test]
+fn bitop_compares_the_first_key_with_the_others_or_finds_single_bits() {
+    CommandTester::new(Protocol::Resp2).run_dialogue(
+        "
+        MSET a c b a c A => OK
+        BITOP ANDOR d a b c => 1
+        GET d => a
+        BITOP DIFF d a c a => 1
+        BITCOUNT d => 0
+        BITOP DIFF1 d none c => 1
+        GET d => A
+        BITOP ONE d a c c c => 1
+        BITCOUNT d => 2
+        BITOP diff d a => ERR BITOP DIFF must be called with at least two source keys.
+        ",
+    );
+}
+
+#[test]
+fn a_count_needs_no_end_and_arguments_are_checked_before_the_key() {
+    CommandTester::new(Protocol::Resp2).run_dialogue(
+        "
+        SET a abc => OK
+        BITCOUNT a 1 => 7
+        BITCOUNT a -1 => 4
+        BITCOUNT a 9 => 0
+        BITCOUNT none x => ERR value is not an integer or out of range
+        BITCOUNT a -1 -2 x => ERR syntax error
+        BITPOS none 1 x => ERR value is not an integer or out of range
+        ",
+    );
 }
 
 #[test]

@@ -7,6 +7,8 @@ pub mod change;
 pub mod exec;
 /// Subcommands that move slots.
 pub mod moves;
+/// CLUSTERSCAN.
+pub mod scan;
 /// Subcommands that only read.
 pub mod show;
 #[cfg(test)]

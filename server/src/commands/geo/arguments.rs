@@ -1,8 +1,9 @@
 //! Reads positions, units and distances, and refuses wrong ones with Redis's error texts.
 
 use super::cell::{GeoPosition, LATITUDE_MAX, LONGITUDE_MAX};
+use super::polygon::Polygon;
 use super::shape::Form;
-use crate::command_table::arguments::{float, float_or, is};
+use crate::command_table::arguments::{OptionReader, float, float_or, integer, is};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::CommandResult;
 
@@ -46,4 +47,16 @@ pub fn rectangle(width: &[u8], height: &[u8], unit: &[u8]) -> CommandResult<(For
         return refused("ERR height or width cannot be negative");
     }
     Ok((Form::Rectangle { width, height }, unit_m(unit)?))
+}
+
+/// Reads the number of a polygon's vertices, and their positions.
+pub fn polygon(options: &mut OptionReader<'_>) -> CommandResult<Polygon> {
+    let Some(count) = integer(options.value()?).ok().and_then(|count| i32::try_from(count).ok()) else {
+        return refused("ERR invalid number of vertices");
+    };
+    if count < 3 || count as usize > options.remaining() / 2 {
+        return refused("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices");
+    }
+    let vertices = (0..count).map(|_| position(options.value()?, options.value()?));
+    Ok(Polygon::new(vertices.collect::<CommandResult<_>>()?))
 }

@@ -1,6 +1,7 @@
 //! Positions on the earth, stored in sorted sets: GEOADD, and the commands that read and search them.
 
 mod cell;
+mod polygon;
 mod shape;
 mod arguments;
 pub mod members;

@@ -3,7 +3,7 @@
 
 use holdfast_storage::types::SortedSet;
 
-use super::arguments::{circle, position, rectangle};
+use super::arguments::{circle, polygon, position, rectangle};
 use super::cell::GeoPosition;
 use super::members::position_of;
 use super::shape::{Form, Shape};
@@ -55,6 +55,8 @@ pub struct Target<'a> {
 enum Origin {
     Member,
     Position,
+    /// It follows from the vertices.
+    Polygon,
 }
 
 /// The parsed arguments of a search.
@@ -162,18 +164,27 @@ impl<'a> GeoQuery<'a> {
     }
 
     fn take_area(&mut self, options: &mut OptionReader<'a>, set: Option<&SortedSet>) -> CommandResult<bool> {
-        let is_from = |origin| matches!(self.center, Some((known, _)) if known == origin);
-        let is_circle = matches!(self.form, Some((Form::Circle { .. }, _)));
-        let is_rectangle = self.form.is_some() && !is_circle;
+        let may_be_from = |origin| self.center.is_none_or(|(known, _)| known == origin);
+        let form = self.form.as_ref().map(|(form, _)| form);
         let remaining = options.remaining();
-        if options.is("FROMMEMBER") && remaining > 0 && !is_from(Origin::Position) {
+        if options.is("FROMMEMBER") && remaining > 0 && may_be_from(Origin::Member) {
             self.center = Some((Origin::Member, center(set, options.value()?)?));
-        } else if options.is("FROMLONLAT") && remaining > 1 && !is_from(Origin::Member) {
+        } else if options.is("FROMLONLAT") && remaining > 1 && may_be_from(Origin::Position) {
             self.center = Some((Origin::Position, position(options.value()?, options.value()?)?));
-        } else if options.is("BYRADIUS") && remaining > 1 && !is_rectangle {
+        } else if options.is("BYRADIUS") && remaining > 1 && matches!(form, None | Some(Form::Circle { .. }))
+        {
             self.form = Some(circle(options.value()?, options.value()?)?);
-        } else if options.is("BYBOX") && remaining > 2 && !is_circle {
+        } else if options.is("BYBOX") && remaining > 2 && matches!(form, None | Some(Form::Rectangle { .. }))
+        {
             self.form = Some(rectangle(options.value()?, options.value()?, options.value()?)?);
+        } else if options.is("BYPOLYGON")
+            && remaining > 1
+            && may_be_from(Origin::Polygon)
+            && matches!(form, None | Some(Form::Polygon(_)))
+        {
+            let polygon = polygon(options)?;
+            self.center = Some((Origin::Polygon, polygon.center()));
+            self.form = Some((Form::Polygon(polygon), 1.0));
         } else {
             return Ok(false);
         }
@@ -198,9 +209,9 @@ impl<'a> GeoQuery<'a> {
         Err(CommandError::Text(text.into()))
     }
 
-    /// The area to search. `None` only when the key to search is missing.
-    pub fn shape(&self) -> Option<Shape> {
-        let ((_, center), (form, unit_m)) = self.center.zip(self.form)?;
+    /// Takes out the area to search. `None` only when the key to search is missing.
+    pub fn take_shape(&mut self) -> Option<Shape> {
+        let ((_, center), (form, unit_m)) = self.center.zip(self.form.take())?;
         Some(Shape { center, form, unit_m })
     }
 

@@ -7,13 +7,15 @@ use holdfast_storage::types::{ScoreBound, SortedSet};
 use super::cell::GeoPosition;
 use super::members::{reply_distance, reply_position};
 use super::query::{Around, GeoQuery, SearchVariant, Target};
-use super::shape::Shape;
+use super::shape::{Form, Shape};
+use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
 use crate::commands::sorted_sets::replace;
 use crate::resp::ReplyWriter;
 
 /// GEOSEARCH key FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius unit|BYBOX width height unit
-/// [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
+/// [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]. `BYPOLYGON count longitude latitude …` takes
+/// the place of both FROM… and BY….
 pub fn geosearch(context: &mut DataContext<'_, '_>) -> CommandResult {
     search(context, SearchVariant { around: Around::Options, may_store: false })
 }
@@ -47,12 +49,16 @@ pub fn georadiusbymember_ro(context: &mut DataContext<'_, '_>) -> CommandResult 
 fn search(context: &mut DataContext<'_, '_>, variant: SearchVariant) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let set = data.sorted_set(arguments[variant.source()])?;
-    let query = GeoQuery::parse(arguments, variant, set)?;
-    let found = match set.zip(query.shape()) {
-        Some((set, shape)) => find(set, &shape, &query),
+    let mut query = GeoQuery::parse(arguments, variant, set)?;
+    let shape = query.take_shape();
+    let found = match set.zip(shape.as_ref()) {
+        Some((set, shape)) => {
+            check_work(set, shape)?;
+            find(set, shape, &query)
+        }
         None => Vec::new(),
     };
-    let unit_m = query.shape().map_or(1.0, |shape| shape.unit_m);
+    let unit_m = shape.map_or(1.0, |shape| shape.unit_m);
     let Some(Target { key, with_distances }) = query.target else {
         show(reply, &found, &query, unit_m);
         return Ok(());
@@ -76,15 +82,35 @@ struct Found<'s> {
     number: usize,
 }
 
-/// The members that the client asked for, in the requested order.
-fn find<'s>(set: &'s SortedSet, shape: &Shape, query: &GeoQuery<'_>) -> Vec<Found<'s>> {
-    let enough = query.count.filter(|_| query.any).unwrap_or(usize::MAX);
-    let members = shape.cells().into_iter().flat_map(|cell| {
+/// The members in the cells that the area touches, with their scores.
+fn candidates<'s>(set: &'s SortedSet, shape: &Shape) -> impl Iterator<Item = (&'s [u8], f64)> + use<'s> {
+    shape.cells().into_iter().flat_map(move |cell| {
         let scores = cell.scores();
         let first = set.count_below_score(ScoreBound::Before(scores.start));
         set.iter_from(first).take_while(move |(_, score)| *score < scores.end)
-    });
-    let found = members.filter_map(|(member, score)| {
+    })
+}
+
+/// Refuses a search that would hold its slot for too long: each member near a polygon is compared with each
+/// of its sides.
+fn check_work(set: &SortedSet, shape: &Shape) -> CommandResult {
+    const COMPARISONS_MAX: usize = 1 << 30;
+    let Form::Polygon(polygon) = &shape.form else { return Ok(()) };
+    let most = COMPARISONS_MAX / polygon.vertex_count();
+    let mut near = candidates(set, shape).filter(|(_, score)| polygon.is_near(GeoPosition::of_score(*score)));
+    if set.len() > most && near.nth(most).is_some() {
+        let text = format!(
+            "ERR more than {most} members are near this polygon: use fewer vertices, or a smaller area"
+        );
+        return Err(CommandError::Text(text.into()));
+    }
+    Ok(())
+}
+
+/// The members that the client asked for, in the requested order.
+fn find<'s>(set: &'s SortedSet, shape: &Shape, query: &GeoQuery<'_>) -> Vec<Found<'s>> {
+    let enough = query.count.filter(|_| query.any).unwrap_or(usize::MAX);
+    let found = candidates(set, shape).filter_map(|(member, score)| {
         let position = GeoPosition::of_score(score);
         shape.distance_to(position).map(|distance_m| Found { member, score, position, distance_m, number: 0 })
     });

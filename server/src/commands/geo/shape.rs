@@ -2,7 +2,8 @@
 //! those on a sphere. Each formula has the same steps as in Redis, so that both servers find the same members
 //! and print the same digits.
 
-use super::cell::{Cell, GeoPosition};
+use super::cell::{Area, Cell, GeoPosition, LATITUDE_MAX, LONGITUDE_MAX};
+use super::polygon::Polygon;
 
 const EARTH_RADIUS_M: f64 = 6_372_797.560_856;
 /// Half the length of the equator in the projection that determines the size of the cells.
@@ -32,14 +33,15 @@ fn north_m(from: GeoPosition, to: GeoPosition) -> f64 {
 }
 
 /// The form of an area, in the unit that the client chose.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub enum Form {
     Circle { radius: f64 },
     Rectangle { width: f64, height: f64 },
+    Polygon(Polygon),
 }
 
 /// The area of a search.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Shape {
     pub center: GeoPosition,
     pub form: Form,
@@ -58,6 +60,9 @@ impl Shape {
                 return None;
             }
         }
+        if matches!(&self.form, Form::Polygon(polygon) if !polygon.contains(position)) {
+            return None;
+        }
         let distance_m = distance_m(self.center, position);
         let is_too_far = matches!(self.form, Form::Circle { radius } if distance_m > radius * self.unit_m);
         (!is_too_far).then_some(distance_m)
@@ -70,11 +75,15 @@ impl Shape {
             [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
         let edges = self.edges();
         let mut steps = self.steps();
-        let mut center = Cell::of(self.center, steps);
-        if steps > 1 && edges.reach_beyond_neighbours_of(center) {
+        let (middle, fewest_steps) = match self.form {
+            // The centre of a wide polygon can be far outside it, so that its cells must be much larger.
+            Form::Polygon(_) => (edges.nearest_to(self.center), 1),
+            _ => (self.center, (steps - 1).max(1)),
+        };
+        while steps > fewest_steps && edges.reach_beyond_neighbours_of(Cell::of(middle, steps)) {
             steps -= 1;
-            center = Cell::of(self.center, steps);
         }
+        let center = Cell::of(middle, steps);
         let area = center.area();
         let is_touched = |columns: i32, rows: i32| {
             let is_apart = rows < 0 && area.south < edges.south
@@ -103,6 +112,11 @@ impl Shape {
             Form::Rectangle { width, height } => {
                 ((width / 2.0) * (width / 2.0) + (height / 2.0) * (height / 2.0)).sqrt()
             }
+            Form::Polygon(Polygon { bounds: Area { west, east, south, north }, .. }) => {
+                let corners = [(west, south), (west, north), (east, south), (east, north)];
+                let to = |(longitude, latitude)| distance_m(self.center, GeoPosition { longitude, latitude });
+                corners.map(to).into_iter().fold(0.0, f64::max)
+            }
         };
         let mut radius_m = radius * self.unit_m;
         if radius_m == 0.0 {
@@ -124,6 +138,9 @@ impl Shape {
         let (width_m, height_m) = match self.form {
             Form::Circle { radius } => (self.unit_m * radius, self.unit_m * radius),
             Form::Rectangle { width, height } => (self.unit_m * (width / 2.0), self.unit_m * (height / 2.0)),
+            Form::Polygon(Polygon { bounds: Area { west, east, south, north }, .. }) => {
+                return Edges { west, east, south, north };
+            }
         };
         let north = height_m / EARTH_RADIUS_M / DEGREE;
         // The area covers the most degrees of longitude at its edge nearest to a pole.
@@ -147,6 +164,15 @@ struct Edges {
 }
 
 impl Edges {
+    /// The nearest position within the edges, but not on the grid's last edges, which belong to no cell.
+    fn nearest_to(&self, position: GeoPosition) -> GeoPosition {
+        const MARGIN: f64 = 1e-7;
+        GeoPosition {
+            longitude: position.longitude.clamp(self.west, self.east).min(LONGITUDE_MAX - MARGIN),
+            latitude: position.latitude.clamp(self.south, self.north).min(LATITUDE_MAX - MARGIN),
+        }
+    }
+
     fn reach_beyond_neighbours_of(&self, cell: Cell) -> bool {
         cell.neighbour(0, 1).area().north < self.north
             || cell.neighbour(0, -1).area().south > self.south
@@ -167,6 +193,26 @@ mod tests {
         assert!((1..=9).contains(&cells.len()));
         let scores: f64 = cells.iter().map(|cell| cell.scores().end - cell.scores().start).sum();
         assert!(scores / 2f64.powi(52) < 1e-6, "{scores}");
+    }
+
+    #[test]
+    fn every_position_of_a_polygon_is_in_one_of_its_cells() {
+        let mut rng = fastrand::Rng::with_seed(2);
+        for _ in 0..20_000 {
+            let (east, north) = (rng.f64() * 360.0 - 180.0, rng.f64() * 170.0 - 85.0);
+            let size = 10f64.powf(rng.f64() * 5.0 - 2.0);
+            let mut near = || GeoPosition {
+                longitude: (east + (rng.f64() - 0.5) * size).clamp(-LONGITUDE_MAX, LONGITUDE_MAX),
+                latitude: (north + (rng.f64() - 0.5) * size).clamp(-LATITUDE_MAX, LATITUDE_MAX),
+            };
+            let polygon = Polygon::new(vec![near(), near(), near(), near()]);
+            let shape = Shape { center: polygon.center(), form: Form::Polygon(polygon), unit_m: 1.0 };
+            let position = near();
+            if position.longitude < LONGITUDE_MAX && shape.distance_to(position).is_some() {
+                let is_found = shape.cells().iter().any(|cell| cell.scores().contains(&position.score()));
+                assert!(is_found, "{shape:?} {position:?}");
+            }
+        }
     }
 
     #[test]

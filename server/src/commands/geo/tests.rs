@@ -181,6 +181,33 @@ fn poles_and_date_line_are_treated_as_in_redis() {
 }
 
 #[test]
+fn a_polygon_finds_the_members_within_it() {
+    CommandTester::new(Protocol::Resp2).run_dialogue(
+        "
+        GEOADD g 1 1 a 2 2 b 4 4 c 10 10 d => 4
+        GEOSEARCH g BYPOLYGON 3 0 0 5 0 0 5 ASC WITHDIST => [[b 52215.9234] [a 105054.1987]]
+        GEOSEARCHSTORE d g BYPOLYGON 4 3 3 11 3 11 11 3 11 => 2
+        ZRANGE d 0 -1 => [c d]
+        GEOSEARCH g BYPOLYGON 4 0 0 5 0 0 5 => ERR GEOSEARCH BYPOLYGON must have at least 3 vertices
+        GEOSEARCH g BYPOLYGON x 0 0 5 0 0 5 => ERR invalid number of vertices
+        GEOSEARCH g FROMMEMBER a BYPOLYGON 3 0 0 5 0 0 5 => ERR syntax error
+        GEOSEARCH g BYPOLYGON 3 0 0 5 0 0 5 BYRADIUS 1 m => ERR syntax error
+        ",
+    );
+}
+
+#[test]
+fn a_polygon_with_too_many_vertices_for_its_members_is_refused() {
+    let mut tester = CommandTester::new(Protocol::Resp2);
+    let members: Vec<String> = (0..9000).map(|number| format!("1 1 m{number}")).collect();
+    tester.run(&format!("GEOADD g {}", members.join(" ")));
+    let search = |vertices: &str| format!("GEOSEARCH g BYPOLYGON 131072 {}", vertices.repeat(1 << 15));
+    let refusal = tester.run(&search("0 0 0 2 2 2 2 0 ")).to_short_text();
+    assert!(refusal.starts_with("ERR more than 8192 members are near this polygon"), "{refusal}");
+    assert_eq!(tester.run(&search("2 2 2 4 4 4 4 2 ")).to_short_text(), "[]");
+}
+
+#[test]
 fn a_search_that_finds_nothing_logs_nothing() {
     let mut tester = CommandTester::new(Protocol::Resp2);
     tester.run("GEOADD p 1 1 a");

@@ -75,6 +75,15 @@ fn around_fields<'r, 'a>(
     Ok((before, fields))
 }
 
+/// The fields of a command that has nothing between its key and FIELDS.
+fn only_fields<'r, 'a>(arguments: &'r [&'a [u8]]) -> CommandResult<Words<'r, 'a>> {
+    if !is(arguments[2], "FIELDS") {
+        let text = "ERR Mandatory argument FIELDS is missing or not at the right position";
+        return Err(CommandError::Text(text.into()));
+    }
+    Ok(around_fields(arguments, 2, 1)?.1)
+}
+
 /// HEXPIRE key seconds [NX|XX|GT|LT] FIELDS numfields field [field …]
 pub fn hexpire(context: &mut DataContext<'_, '_>) -> CommandResult {
     expire(context, "hexpire", 1000, false)
@@ -159,7 +168,7 @@ pub fn hpexpiretime(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// Replies for each field with its expiry time, -1 when it has none, -2 when there is no such field.
 fn reply_times(context: &mut DataContext<'_, '_>, show: impl Fn(u64, u64) -> u64) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (_, fields) = around_fields(arguments, 2, 1)?;
+    let fields = only_fields(arguments)?;
     let hash = data.hash(arguments[1])?;
     reply.array(fields.len());
     for field in fields {
@@ -178,7 +187,7 @@ fn reply_times(context: &mut DataContext<'_, '_>, show: impl Fn(u64, u64) -> u64
 pub fn hpersist(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
-    let (_, fields) = around_fields(arguments, 2, 1)?;
+    let fields = only_fields(arguments)?;
     let hash = data.hash(key)?;
     let mut changed = DistinctFields::default();
     reply.array(fields.len());
@@ -199,7 +208,7 @@ pub fn hpersist(context: &mut DataContext<'_, '_>) -> CommandResult {
 pub fn hgetdel(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
-    let (_, fields) = around_fields(arguments, 2, 1)?;
+    let fields = only_fields(arguments)?;
     let hash = data.hash(key)?;
     let mut taken = DistinctFields::default();
     reply.array(fields.len());
@@ -261,7 +270,7 @@ pub fn hsetex(context: &mut DataContext<'_, '_>) -> CommandResult {
             only_new = true;
         } else if is(word, "FXX") && !only_new {
             only_existing = true;
-        } else if !options.take(word, &mut words, AllowedOptions::MsetEx)? {
+        } else if !options.take(word, &mut words, AllowedOptions::MsetEx) {
             return Err(CommandError::Syntax);
         }
     }

@@ -2,9 +2,9 @@
 
 use crate::command_table::arguments;
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
-use crate::commands::scan::{ScanOptions, reply_page};
+use crate::commands::scan::{ScanOptions, Scanned, reply_page};
 
-/// HSCAN key cursor [MATCH pattern] [COUNT count]
+/// HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]
 pub fn hscan(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let cursor = arguments::cursor(arguments[2])?;
@@ -12,12 +12,14 @@ pub fn hscan(context: &mut DataContext<'_, '_>) -> CommandResult {
         reply_page(reply, |_| 0);
         return Ok(());
     };
-    let options = ScanOptions::parse(arguments, 3)?;
+    let options = ScanOptions::parse(arguments, 3, Scanned::Hash)?;
     reply_page(reply, |page| {
         hash.scan(cursor, options.count, |field, value| {
             if options.wants(field) {
                 page.push(field);
-                page.push(value);
+                if !options.only_names {
+                    page.push(value);
+                }
             }
         })
     });

@@ -270,6 +270,30 @@ fn one_field_among_thousands_that_have_expired_is_found_at_once() {
 }
 
 #[test]
+fn a_scan_can_leave_out_the_values() {
+    CommandTester::new(Protocol::Resp2).run_dialogue(
+        "
+        HSET h a 1 => 1
+        HSCAN h 0 NOVALUES => [0 [a]]
+        HSCAN h 0 NOSCORES => ERR NOSCORES option can only be used in ZSCAN
+        SCAN 0 NOVALUES => ERR NOVALUES option can only be used in HSCAN
+        ",
+    );
+}
+
+#[test]
+fn no_word_may_stand_before_fields_if_the_command_has_no_options() {
+    CommandTester::new(Protocol::Resp2).run_dialogue(
+        "
+        HSET h a 1 => 1
+        HGETDEL h junk FIELDS 1 a => ERR Mandatory argument FIELDS is missing or not at the right position
+        HTTL h junk FIELDS 1 a => ERR Mandatory argument FIELDS is missing or not at the right position
+        HPERSIST h junk FIELDS 1 a => ERR Mandatory argument FIELDS is missing or not at the right position
+        ",
+    );
+}
+
+#[test]
 fn fields_are_set_read_and_taken_with_their_expiry() {
     let mut tester = CommandTester::new(Protocol::Resp3);
     tester.run_dialogue(
@@ -310,7 +334,7 @@ fn fields_are_set_read_and_taken_with_their_expiry() {
         HSETEX h FNX FXX FIELDS 1 a 1 => ERR syntax error
         HSETEX h EX -1 FIELDS 1 a 1 => ERR invalid expire time in 'hsetex' command
         HGETEX h KEEPTTL FIELDS 1 a => ERR syntax error
-        HTTL h 1 a b => ERR syntax error
+        HTTL h 1 a b => ERR Mandatory argument FIELDS is missing or not at the right position
         HSETEX h EX 100 FIELDS 2 a 1 b 2 => 1
         HEXPIRE h 200 FIELDS 1 b => [1]
         COPY h copy => 1

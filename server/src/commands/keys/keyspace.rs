@@ -5,11 +5,12 @@
 use holdfast_ids::{SLOT_COUNT, SlotId};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
+use holdfast_storage::types::key_hash::CURSOR_BITS;
 
-use crate::command_table::arguments::{OptionReader, cursor, is, within};
+use crate::command_table::arguments::{cursor, is, within};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext};
-use crate::commands::scan::{ScanOptions, reply_page};
+use crate::commands::scan::{ScanOptions, Scanned, reply_page};
 use crate::glob;
 use crate::resp::Arguments;
 
@@ -127,22 +128,12 @@ fn random_key(data: &LockedSlots<'_>, rng: &mut fastrand::Rng) -> Option<Box<[u8
 pub fn scan(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let position = ScanPosition::of_cursor(cursor(arguments[1])?);
-    let mut scan = ScanOptions::DEFAULT;
-    let mut type_name = None;
-    let mut options = OptionReader::after(arguments, 2);
-    while options.next_word().is_some() {
-        if options.is("TYPE") {
-            type_name = Some(options.value()?.to_ascii_lowercase());
-        } else if !scan.take(&mut options)? {
-            return Err(options.refuse());
-        }
-    }
+    let scan = ScanOptions::parse(arguments, 2, Scanned::Keys)?;
     let now_ms = data.now_ms();
     reply_page(reply, |page| {
         walk(data, position, scan.count, |key, value, expiry_ms| {
             let exists = expiry_ms.is_none_or(|at_ms| at_ms > now_ms);
-            let is_of_type = type_name.as_deref().is_none_or(|name| name == value.type_name().as_bytes());
-            if exists && is_of_type && scan.wants(key) {
+            if exists && scan.wants_key(key, value) {
                 page.push(key);
             }
         })
@@ -170,10 +161,7 @@ impl ScanPosition {
 
     /// The cursor for clients. It is 0 at the beginning of a scan and at its end.
     fn cursor(self) -> u64 {
-        assert!(
-            self.inner >> (63 - Self::SLOT_BITS) == 0,
-            "the cursor does not fit in a signed 64-bit integer"
-        );
+        const { assert!(CURSOR_BITS + Self::SLOT_BITS <= f64::MANTISSA_DIGITS, "a cursor is exact as a double") };
         if self.slot == SLOT_COUNT { 0 } else { self.inner << Self::SLOT_BITS | u64::from(self.slot) }
     }
 }
@@ -215,10 +203,10 @@ mod tests {
             ScanPosition { slot: 0, inner: 1 },
             ScanPosition { slot: 1, inner: 0 },
             ScanPosition { slot: SLOT_COUNT - 1, inner: 0 },
-            ScanPosition { slot: SLOT_COUNT - 1, inner: (1 << 49) - 1 },
+            ScanPosition { slot: SLOT_COUNT - 1, inner: (1 << CURSOR_BITS) - 1 },
         ] {
             let cursor = position.cursor();
-            assert!(cursor > 0 && cursor <= i64::MAX as u64);
+            assert!(cursor > 0 && cursor < 1 << 53);
             assert_eq!(ScanPosition::of_cursor(cursor), position);
         }
         assert_eq!(ScanPosition::of_cursor(0), ScanPosition { slot: 0, inner: 0 });

@@ -191,7 +191,7 @@ fn scan_all(
             seen.insert(key.clone());
         }
         cursor.clone_from(next);
-        assert!(cursor.parse::<i64>().is_ok(), "{cursor} fits a signed number");
+        assert!(cursor.parse::<u64>().unwrap() < 1 << 53, "{cursor} is exact as a double");
         if cursor == "0" {
             return seen;
         }

@@ -2,7 +2,7 @@
 
 use crate::command_table::arguments::cursor;
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
-use crate::commands::scan::{ScanOptions, reply_page};
+use crate::commands::scan::{ScanOptions, Scanned, reply_page};
 
 /// SSCAN key cursor [MATCH pattern] [COUNT count]
 pub fn sscan(context: &mut DataContext<'_, '_>) -> CommandResult {
@@ -13,7 +13,7 @@ pub fn sscan(context: &mut DataContext<'_, '_>) -> CommandResult {
         reply_page(reply, |_| 0);
         return Ok(());
     };
-    let options = ScanOptions::parse(arguments, 3)?;
+    let options = ScanOptions::parse(arguments, 3, Scanned::Set)?;
     reply_page(reply, |page| {
         set.scan(cursor, options.count, |member| {
             if options.wants(member) {

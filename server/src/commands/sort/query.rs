@@ -2,10 +2,13 @@
 
 use std::ops::Range;
 
+use holdfast_ids::SlotId;
+
 use super::pattern::Pattern;
 use crate::command_table::arguments::OptionReader;
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext};
+use crate::glob;
 
 /// The parsed arguments of SORT.
 pub struct SortQuery<'a> {
@@ -39,15 +42,18 @@ impl<'a> SortQuery<'a> {
             } else if options.is("STORE") && remaining > 0 && may_store {
                 query.store = Some(options.value()?);
             } else if options.is("BY") && remaining > 0 {
-                query.by = Some(Pattern::parse(options.value()?));
-                if context.databases.in_cluster && query.is_sorted() {
-                    return Err(denied("BY"));
+                let text = options.value()?;
+                query.by = Some(Pattern::parse(text));
+                if query.is_sorted() {
+                    check_slot(context, "BY", text)?;
                 }
             } else if options.is("GET") && remaining > 0 {
-                if context.databases.in_cluster {
-                    return Err(denied("GET"));
+                let text = options.value()?;
+                let pattern = Pattern::parse(text);
+                if pattern != Pattern::Element {
+                    check_slot(context, "GET", text)?;
                 }
-                query.gets.push(Pattern::parse(options.value()?));
+                query.gets.push(pattern);
             } else {
                 return Err(options.refuse());
             }
@@ -68,7 +74,12 @@ impl<'a> SortQuery<'a> {
     }
 }
 
-/// The error for an option that names keys by a pattern. In a cluster these keys may be on other nodes.
-fn denied(option: &str) -> CommandError {
-    CommandError::Text(format!("ERR {option} option of SORT denied in Cluster mode.").into())
+/// In a cluster a pattern may only name keys in the slot of the sorted key. Others may be on other nodes.
+fn check_slot(context: &DataContext<'_, '_>, option: &str, pattern: &[u8]) -> CommandResult {
+    if !context.databases.in_cluster || glob::only_slot(pattern) == Some(SlotId::of_key(context.arguments[1]))
+    {
+        return Ok(());
+    }
+    let why = "keys formed by the pattern may be in different slots";
+    Err(CommandError::Text(format!("ERR {option} option of SORT denied in Cluster mode when {why}.").into()))
 }

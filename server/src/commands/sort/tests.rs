@@ -97,6 +97,22 @@ fn sorts_and_mistakes_are_answered_as_redis_answers_them() {
 }
 
 #[test]
+fn in_a_cluster_patterns_may_name_keys_of_the_same_slot() {
+    let cluster = crate::test_node::TestNode::cluster();
+    let mut client = cluster.client();
+    client.call("RPUSH {l} 1 2");
+    client.call("MSET {l}w1 9 {l}w2 3 {l}n1 one {l}n2 two");
+    assert_eq!(client.call("SORT {l} BY {l}w* GET {l}n* GET #"), "[two 2 one 1]");
+    assert_eq!(client.call("SORT {l} BY nosort GET {l}n* STORE l"), "2");
+    for option in ["BY", "GET"] {
+        for pattern in ["w*", "{m}*", "*{l}", "{l*}", "{}{l}*", "?{l}*"] {
+            let reply = client.call(&format!("SORT {{l}} {option} {pattern}"));
+            assert!(reply.starts_with(&format!("ERR {option} option of SORT denied")), "{pattern}: {reply}");
+        }
+    }
+}
+
+#[test]
 fn patterns_find_no_expired_keys() {
     let mut tester = CommandTester::new(Protocol::Resp2);
     tester.run("RPUSH l 1 2");

@@ -25,12 +25,12 @@ enum Operation {
     Difference,
 }
 
-/// ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]
+/// ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]
 pub fn zunion(context: &mut DataContext<'_, '_>) -> CommandResult {
     show(context, Operation::Union)
 }
 
-/// ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]
+/// ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]
 pub fn zinter(context: &mut DataContext<'_, '_>) -> CommandResult {
     show(context, Operation::Intersection)
 }
@@ -40,12 +40,12 @@ pub fn zdiff(context: &mut DataContext<'_, '_>) -> CommandResult {
     show(context, Operation::Difference)
 }
 
-/// ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX]
+/// ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX|COUNT]
 pub fn zunionstore(context: &mut DataContext<'_, '_>) -> CommandResult {
     store(context, Operation::Union)
 }
 
-/// ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX]
+/// ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX|COUNT]
 pub fn zinterstore(context: &mut DataContext<'_, '_>) -> CommandResult {
     store(context, Operation::Intersection)
 }
@@ -93,6 +93,8 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights of the sets that have the member.
+    Count,
 }
 
 impl Aggregate {
@@ -101,14 +103,20 @@ impl Aggregate {
             b"sum" => Ok(Self::Sum),
             b"min" => Ok(Self::Min),
             b"max" => Ok(Self::Max),
+            b"count" => Ok(Self::Count),
             _ => Err(CommandError::Syntax),
         }
+    }
+
+    /// What one set contributes to a member's score.
+    fn weighted(self, source: &Source<'_>, score: f64) -> f64 {
+        if matches!(self, Self::Count) { source.weight } else { source.weight * score }
     }
 
     fn of(self, so_far: f64, score: f64) -> f64 {
         match self {
             // Infinity plus negative infinity is 0.
-            Self::Sum => zero_for_nan(so_far + score),
+            Self::Sum | Self::Count => zero_for_nan(so_far + score),
             Self::Min => {
                 if score < so_far {
                     score
@@ -272,7 +280,7 @@ impl<'s> CombineQuery<'s> {
             let place = *places.entry(*key).or_insert(joined.len());
             match (joined.get_mut(place), self.aggregate) {
                 (None, _) => joined.push((*source, source.weight)),
-                (Some((known, highest)), Aggregate::Sum) => {
+                (Some((known, highest)), Aggregate::Sum | Aggregate::Count) => {
                     known.weight = self.aggregate.of(known.weight, source.weight);
                     *highest = known.weight;
                 }
@@ -315,7 +323,7 @@ impl<'s> CombineQuery<'s> {
         let mut scores: HashMap<Bin<'s>, f64> = HashMap::new();
         for source in self.by_length() {
             for (member, score) in source.iter() {
-                let score = zero_for_nan(source.weight * score);
+                let score = zero_for_nan(self.aggregate.weighted(&source, score));
                 scores
                     .entry(member)
                     .and_modify(|so_far| *so_far = self.aggregate.of(*so_far, score))
@@ -329,9 +337,9 @@ impl<'s> CombineQuery<'s> {
         let sources = self.by_length();
         let (smallest, others) = sources.split_first().expect("at least one key");
         let in_all = |(member, score): (Bin<'s>, f64)| {
-            let first = zero_for_nan(smallest.weight * score);
+            let first = zero_for_nan(self.aggregate.weighted(smallest, score));
             let score = others.iter().try_fold(first, |so_far, other| {
-                Some(self.aggregate.of(so_far, other.score(&member)? * other.weight))
+                Some(self.aggregate.of(so_far, self.aggregate.weighted(other, other.score(&member)?)))
             })?;
             Some((score, member))
         };

@@ -4,9 +4,9 @@ use holdfast_storage::number::format_f64;
 
 use crate::command_table::arguments::cursor;
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
-use crate::commands::scan::{ScanOptions, reply_page};
+use crate::commands::scan::{ScanOptions, Scanned, reply_page};
 
-/// ZSCAN key cursor [MATCH pattern] [COUNT count]
+/// ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]
 pub fn zscan(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let cursor = cursor(arguments[2])?;
@@ -15,12 +15,14 @@ pub fn zscan(context: &mut DataContext<'_, '_>) -> CommandResult {
         reply_page(reply, |_| 0);
         return Ok(());
     };
-    let options = ScanOptions::parse(arguments, 3)?;
+    let options = ScanOptions::parse(arguments, 3, Scanned::SortedSet)?;
     reply_page(reply, |page| {
         set.scan(cursor, options.count, |member, score| {
             if options.wants(member) {
                 page.push(member);
-                page.push(&format_f64(score));
+                if !options.only_names {
+                    page.push(&format_f64(score));
+                }
             }
         })
     });

@@ -321,6 +321,29 @@ fn a_zero_is_kept_without_a_sign() {
 }
 
 #[test]
+fn aggregate_count_adds_the_weights_of_the_sets_with_the_member() {
+    CommandTester::new(Protocol::Resp2).run_dialogue(
+        "
+        ZADD z 5 a inf b => 2
+        SADD s a => 1
+        ZUNION 2 z s AGGREGATE COUNT WITHSCORES => [b 1 a 2]
+        ZINTERSTORE d 2 z s WEIGHTS 2 -3 AGGREGATE COUNT => 1
+        ZSCORE d a => -1
+        ",
+    );
+}
+
+#[test]
+fn a_scan_can_leave_out_the_scores() {
+    CommandTester::new(Protocol::Resp2).run_dialogue(
+        "
+        ZADD z 5 a => 1
+        ZSCAN z 0 NOSCORES => [0 [a]]
+        ",
+    );
+}
+
+#[test]
 fn keys_that_are_named_many_times_count_as_often_as_in_redis() {
     let mut script = "ZADD a -2 x 0 y 3 z\nZADD b 5 x -1 z 7 w\nSADD c x z\n".to_owned();
     let names = "a b c a ".repeat(25);

@@ -1,5 +1,7 @@
 //! The options of SET, SETEX, GETEX, MSETEX, INCREX and DELEX, besides key and value.
 
+use std::mem::discriminant;
+
 use holdfast_storage::types::StringRef;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -55,8 +57,8 @@ impl<'a> TimeOption<'a> {
 }
 
 /// The digest of a string, for [`ValueCondition`] and DIGEST.
-pub fn digest(string: StringRef<'_>) -> u64 {
-    xxh3_64(string.bytes(&mut itoa::Buffer::new()))
+pub fn digest(string: StringRef<'_>) -> String {
+    format!("{:016x}", xxh3_64(string.bytes(&mut itoa::Buffer::new())))
 }
 
 /// A condition for a key's current value.
@@ -67,47 +69,44 @@ pub enum ValueCondition<'a> {
     /// IFNE: it is another value, or the key is missing.
     NotEqual(&'a [u8]),
     /// IFDEQ: it has this digest.
-    DigestEqual(u64),
+    DigestEqual(&'a [u8]),
     /// IFDNE: it has another digest, or the key is missing.
-    DigestNotEqual(u64),
+    DigestNotEqual(&'a [u8]),
 }
 
 impl<'a> ValueCondition<'a> {
     /// Parses a condition: `word`, and the next one of `rest`. `None` when `word` is not a condition, or
     /// nothing follows.
-    ///
-    /// # Errors
-    /// When a digest is not valid.
-    pub fn read(word: &[u8], rest: &mut impl Iterator<Item = &'a [u8]>) -> CommandResult<Option<Self>> {
-        let is = |name| is(word, name);
-        if !["ifeq", "ifne", "ifdeq", "ifdne"].into_iter().any(is) {
-            return Ok(None);
-        }
-        let Some(value) = rest.next() else { return Ok(None) };
-        Ok(Some(match () {
-            () if is("ifeq") => Self::Equal(value),
-            () if is("ifne") => Self::NotEqual(value),
-            () if is("ifdeq") => Self::DigestEqual(read_digest(value)?),
-            () => Self::DigestNotEqual(read_digest(value)?),
-        }))
+    pub fn read(word: &[u8], rest: &mut impl Iterator<Item = &'a [u8]>) -> Option<Self> {
+        let kind = match () {
+            () if is(word, "ifeq") => Self::Equal,
+            () if is(word, "ifne") => Self::NotEqual,
+            () if is(word, "ifdeq") => Self::DigestEqual,
+            () if is(word, "ifdne") => Self::DigestNotEqual,
+            () => return None,
+        };
+        rest.next().map(kind)
     }
 
     /// Whether the condition is true for a key with this value. `None`: the key is missing.
-    pub fn is_met(self, present: Option<StringRef<'_>>) -> bool {
+    ///
+    /// # Errors
+    /// When a digest has the wrong length. As in Redis, that is not checked when the key is missing.
+    pub fn is_met(self, present: Option<StringRef<'_>>) -> CommandResult<bool> {
         let is_value = |value| present.is_some_and(|string| string.bytes(&mut itoa::Buffer::new()) == value);
-        match self {
+        let has_digest = |given: &[u8]| match present.map(digest) {
+            Some(digest) if digest.len() != given.len() => {
+                Err(CommandError::Text("ERR must be exactly 16 hexadecimal characters".into()))
+            }
+            digest => Ok(digest.is_some_and(|digest| is(given, &digest))),
+        };
+        Ok(match self {
             Self::Equal(value) => is_value(value),
             Self::NotEqual(value) => !is_value(value),
-            Self::DigestEqual(wanted) => present.map(digest) == Some(wanted),
-            Self::DigestNotEqual(unwanted) => present.map(digest) != Some(unwanted),
-        }
+            Self::DigestEqual(given) => has_digest(given)?,
+            Self::DigestNotEqual(given) => !has_digest(given)?,
+        })
     }
-}
-
-fn read_digest(text: &[u8]) -> CommandResult<u64> {
-    let digits = std::str::from_utf8(text).ok().filter(|text| text.len() == 16 && !text.starts_with('+'));
-    let digest = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    digest.ok_or(CommandError::Text("ERR a digest must be exactly 16 hexadecimal characters".into()))
 }
 
 /// The options that a command accepts.
@@ -117,9 +116,7 @@ pub enum AllowedOptions {
     Set,
     /// NX XX KEEPTTL EX PX EXAT PXAT
     MsetEx,
-    /// NX XX PERSIST EX PX EXAT PXAT
-    IncrEx,
-    /// PERSIST EX PX EXAT PXAT
+    /// PERSIST EX PX EXAT PXAT; also those of INCREX
     GetEx,
 }
 
@@ -152,7 +149,7 @@ impl<'a> SetOptions<'a> {
         let mut options = Self::default();
         let mut words = words.iter().copied();
         while let Some(word) = words.next() {
-            if !options.take(word, &mut words, allowed)? {
+            if !options.take(word, &mut words, allowed) {
                 return Err(CommandError::Syntax);
             }
         }
@@ -161,33 +158,27 @@ impl<'a> SetOptions<'a> {
 
     /// Parses one option, with its value from `rest`. Returns `false` when it is not an option of the
     /// command, or when an earlier one excludes it.
-    ///
-    /// # Errors
-    /// When the option's value is not valid.
     pub fn take(
         &mut self,
         word: &[u8],
         rest: &mut impl Iterator<Item = &'a [u8]>,
         allowed: AllowedOptions,
-    ) -> CommandResult<bool> {
+    ) -> bool {
         if allowed == AllowedOptions::Set
-            && !self.is_conditional()
-            && let Some(condition) = ValueCondition::read(word, rest)?
+            && let Some(condition) = ValueCondition::read(word, rest)
         {
-            self.condition = Some(condition);
-            return Ok(true);
+            // Like a time, a condition may be given again, and then the last one counts.
+            let is_alike = |earlier: ValueCondition<'a>| discriminant(&earlier) == discriminant(&condition);
+            return !self.only_new
+                && !self.only_existing
+                && self.condition.replace(condition).is_none_or(is_alike);
         }
-        Ok(self.take_flag(word, allowed) || self.take_time(word, rest))
-    }
-
-    fn is_conditional(&self) -> bool {
-        self.only_new || self.only_existing || self.condition.is_some()
+        self.take_flag(word, allowed) || self.take_time(word, rest)
     }
 
     fn take_flag(&mut self, word: &[u8], allowed: AllowedOptions) -> bool {
         let is = |name| is(word, name);
-        let may_persist = matches!(allowed, AllowedOptions::GetEx | AllowedOptions::IncrEx);
-        let flag = if is("persist") && may_persist && self.time.is_none() {
+        let flag = if is("persist") && allowed == AllowedOptions::GetEx && self.time.is_none() {
             &mut self.persist
         } else if allowed == AllowedOptions::GetEx {
             return false;
@@ -197,7 +188,7 @@ impl<'a> SetOptions<'a> {
             &mut self.only_existing
         } else if is("get") && allowed == AllowedOptions::Set {
             &mut self.get
-        } else if is("keepttl") && allowed != AllowedOptions::IncrEx && self.time.is_none() {
+        } else if is("keepttl") && self.time.is_none() {
             &mut self.keep_expiry
         } else {
             return false;

@@ -4,6 +4,7 @@
 
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
 use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::types::ValueRef;
 
 use super::options::{AllowedOptions, SetOptions, TimeOption, ValueCondition, digest as digest_of};
 use super::value::reply_string;
@@ -27,7 +28,7 @@ pub fn set(context: &mut DataContext<'_, '_>) -> CommandResult {
         reply_string(reply, data.string(key)?);
     }
     let refused = match options.condition {
-        Some(condition) => !condition.is_met(data.string(key)?),
+        Some(condition) => !condition.is_met(data.string(key)?)?,
         None => (options.only_new || options.only_existing) && options.only_new == data.get(key).is_some(),
     };
     if !refused {
@@ -170,41 +171,44 @@ pub fn msetex(context: &mut DataContext<'_, '_>) -> CommandResult {
 
 /// DELEX key [IFEQ value|IFNE value|IFDEQ digest|IFDNE digest]
 pub fn delex(context: &mut DataContext<'_, '_>) -> CommandResult {
-    let mut words = context.arguments[2..].iter().copied();
-    let condition = match words.next() {
-        Some(word) => Some(ValueCondition::read(word, &mut words)?.ok_or(CommandError::Syntax)?),
-        None => None,
+    let DataContext { arguments, data, .. } = context;
+    let refused = |text: &'static str| CommandError::Text(text.into());
+    let goes = match arguments[2..] {
+        [] => data.get(arguments[1]).is_some(),
+        [word, value] => match data.get(arguments[1]) {
+            None => false,
+            Some(ValueRef::String(string)) => ValueCondition::read(word, &mut std::iter::once(value))
+                .ok_or(refused("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE"))?
+                .is_met(Some(string))?,
+            Some(_) => return Err(refused("ERR Key should be of string type if conditions are specified")),
+        },
+        _ => return Err(CommandError::wrong_arity(arguments)),
     };
-    if words.next().is_some() {
-        return Err(CommandError::Syntax);
-    }
-    delete_if(context, condition)
+    delete_if(context, goes);
+    Ok(())
 }
 
 /// DELIFEQ key value
 pub fn delifeq(context: &mut DataContext<'_, '_>) -> CommandResult {
-    let condition = ValueCondition::Equal(context.arguments[2]);
-    delete_if(context, Some(condition))
+    let DataContext { arguments, data, .. } = context;
+    let goes = ValueCondition::Equal(arguments[2]).is_met(data.string(arguments[1])?)?;
+    delete_if(context, goes);
+    Ok(())
 }
 
-fn delete_if(context: &mut DataContext<'_, '_>, condition: Option<ValueCondition<'_>>) -> CommandResult {
+fn delete_if(context: &mut DataContext<'_, '_>, goes: bool) {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
-    let goes = match condition {
-        None => data.get(key).is_some(),
-        Some(condition) => data.string(key)?.is_some_and(|string| condition.is_met(Some(string))),
-    };
     if goes {
         data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
     }
     reply.integer(goes.into());
-    Ok(())
 }
 
 /// DIGEST key: replies with the digest that IFDEQ and IFDNE compare.
 pub fn digest(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let digest = data.string(arguments[1])?.map(|string| format!("{:016x}", digest_of(string)));
+    let digest = data.string(arguments[1])?.map(digest_of);
     reply.bulk_or_null(digest.as_ref().map(String::as_bytes));
     Ok(())
 }

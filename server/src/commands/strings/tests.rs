@@ -244,15 +244,18 @@ fn a_key_is_set_or_deleted_when_its_value_is_as_expected() {
         DIGEST e => 2d06800538d394c2
         SET n 13 IFDEQ 0000000000000001 => nil
         SET n 13 IFDNE 0000000000000001 => OK
-        SET n 14 IFDEQ 1 => ERR a digest must be exactly 16 hexadecimal characters
+        SET n 14 IFDEQ 1 => ERR must be exactly 16 hexadecimal characters
+        SET missing 1 IFDEQ 1 => nil
+        SET e 1 IFDEQ 2D06800538D394C2 => OK
+        SET n 14 IFEQ 13 IFEQ 12 => nil
         SET n 14 NX IFEQ 13 => ERR syntax error
         SET n 14 IFEQ 13 XX => ERR syntax error
         SET n 14 IFEQ 13 IFNE 14 => ERR syntax error
         SET n 14 IFEQ => ERR syntax error
         DELEX n IFEQ 14 => 0
         DELEX n IFNE 13 => 0
-        DELEX n IFEQ => ERR syntax error
-        DELEX n IFEQ 13 EX => ERR syntax error
+        DELEX n IFEQ => ERR wrong number of arguments for 'delex' command
+        DELEX n EX 13 => ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE
         DELEX n IFEQ 13 => 1
         DELEX n IFNE 13 => 0
         DELIFEQ k new => 0
@@ -260,7 +263,7 @@ fn a_key_is_set_or_deleted_when_its_value_is_as_expected() {
         HSET h f v => 1
         SET h v IFEQ v => WRONGTYPE Operation against a key holding the wrong kind of value
         DELIFEQ h v => WRONGTYPE Operation against a key holding the wrong kind of value
-        DELEX h IFNE v => WRONGTYPE Operation against a key holding the wrong kind of value
+        DELEX h IFNE v => ERR Key should be of string type if conditions are specified
         DELEX h => 1
         DELEX h => 0
         ",
@@ -310,17 +313,20 @@ fn a_counter_stays_within_its_bounds_and_has_the_given_expiry() {
         INCREX c => [9223372036854775807 0]
         INCREX c BYINT 5 SATURATE => [9223372036854775807 0]
         INCREX c BYINT -1 LBOUND -9223372036854775808 => [9223372036854775806 -1]
-        INCREX new XX => [0 0]
-        INCREX c NX => [9223372036854775806 0]
+        INCREX new XX => ERR syntax error
+        INCREX c EX 5 EX 5 => ERR syntax error
+        INCREX i BYFLOAT 1 LBOUND -inf UBOUND inf => [1 1]
         EXISTS new => 0
+        INCREX i BYFLOAT 1 LBOUND inf => ERR LBOUND can't be greater than UBOUND
+        INCREX c BYFLOAT 0.1 => [9223372036854775806 0]
         INCREX f BYFLOAT 2.5 => [2.5 2.5]
         INCREX f BYFLOAT 3 UBOUND 4.25 SATURATE => [4.25 1.75]
         INCREX f => ERR value is not an integer or out of range
         INCREX f BYINT 1 BYFLOAT 1 => ERR syntax error
-        INCREX f BYFLOAT 1 LBOUND 2 UBOUND 1 => ERR LBOUND must not be above UBOUND
-        INCREX c ENX => ERR syntax error
+        INCREX f BYFLOAT 1 LBOUND 2 UBOUND 1 => ERR LBOUND can't be greater than UBOUND
+        INCREX c ENX => ERR ENX flag requires an expiration
         INCREX c ENX PERSIST => ERR syntax error
-        INCREX c BYINT x => ERR value is not an integer or out of range
+        INCREX c BYINT x => ERR Increment is not an integer or out of range
         INCREX c EX 0 => ERR invalid expire time in 'increx' command
         ",
     );

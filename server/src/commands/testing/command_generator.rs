@@ -63,9 +63,19 @@ impl CommandGenerator {
         }
         // No mistakes are put into commands from templates with these words. The replies could not be
         // compared: random choices, cursors that no scan has returned, sets that are not sorted, and options
-        // that Redis 7.0 does not have. A blocking command could wait for ever.
-        const ALWAYS_VALID: [&str; 8] =
-            ["RAND", "SPOP", "SCAN", "ZRANK", "ZREVRANK", " 0.001", "BLOCK", "SORT n2|n3 BY"];
+        // that Redis 7.0 does not have or checks later. A blocking command could wait for ever.
+        const ALWAYS_VALID: [&str; 10] = [
+            "RAND",
+            "SPOP",
+            "SCAN",
+            "ZRANK",
+            "ZREVRANK",
+            " 0.001",
+            "BLOCK",
+            "SORT n2|n3 BY",
+            "BITCOUNT",
+            "BITPOS",
+        ];
         let may_spoil = !ALWAYS_VALID.iter().any(|word| template.contains(word));
         if may_spoil && self.rng.u8(..40) == 0 {
             self.add_mistake(&mut words);
