@@ -37,7 +37,8 @@ pub fn matches_ignoring_case(pattern: &[u8], text: &[u8]) -> bool {
     matches(&pattern.to_ascii_lowercase(), &text.to_ascii_lowercase())
 }
 
-/// The slot of all keys that match the pattern, if it has a hash tag before its first wildcard, or no wildcard.
+/// The slot of all keys that match the pattern, if it has a hash tag before its first wildcard, or no
+/// wildcard.
 pub fn only_slot(pattern: &[u8]) -> Option<SlotId> {
     let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
     let is_decided = literal.len() == pattern.len() || hash_tag(literal).len() < literal.len();

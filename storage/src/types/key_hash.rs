@@ -9,8 +9,8 @@ use smallvec::SmallVec;
 
 use crate::platform::random;
 
-/// Bits of a scan's cursor. With the 14 bits of a slot's number beside it, a cursor is still exact as a double,
-/// in which JavaScript and Lua keep it.
+/// Bits of a scan's cursor. With the 14 bits of a slot's number beside it, a cursor is still exact as a
+/// double, in which JavaScript and Lua keep it.
 pub const CURSOR_BITS: u32 = 39;
 
 static HASHER: LazyLock<SeedableRandomState> = LazyLock::new(|| {

@@ -137,8 +137,8 @@ impl List {
         self.range_after(&mut None, start, length)
     }
 
-    /// As [`Self::range`]. The search for `start` begins at `bookmark`, which must not be behind it, and moves
-    /// the bookmark there. So a walk in many steps passes each node once.
+    /// As [`Self::range`]. The search for `start` begins at `bookmark`, which must not be behind it, and
+    /// moves the bookmark there. So a walk in many steps passes each node once.
     pub(crate) fn range_after<'l>(
         &'l self,
         bookmark: &mut Option<Bookmark>,

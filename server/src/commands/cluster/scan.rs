@@ -1,5 +1,5 @@
-//! CLUSTERSCAN: iterates over the keys of the whole cluster. Its cursor is `order-{tag}-position`. The hash tag
-//! names a slot, so a client sends the cursor to the node that has this slot, as it would a key.
+//! CLUSTERSCAN: iterates over the keys of the whole cluster. Its cursor is `order-{tag}-position`. The hash
+//! tag names a slot, so a client sends the cursor to the node that has this slot, as it would a key.
 
 use holdfast_cluster::view::Owner;
 use holdfast_ids::SlotId;

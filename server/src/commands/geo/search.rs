@@ -14,8 +14,8 @@ use crate::commands::sorted_sets::replace;
 use crate::resp::ReplyWriter;
 
 /// GEOSEARCH key FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius unit|BYBOX width height unit
-/// [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]. `BYPOLYGON count longitude latitude …` takes
-/// the place of both FROM… and BY….
+/// [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]. `BYPOLYGON count longitude latitude …`
+/// takes the place of both FROM… and BY….
 pub fn geosearch(context: &mut DataContext<'_, '_>) -> CommandResult {
     search(context, SearchVariant { around: Around::Options, may_store: false })
 }

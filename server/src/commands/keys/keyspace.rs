@@ -161,7 +161,8 @@ impl ScanPosition {
 
     /// The cursor for clients. It is 0 at the beginning of a scan and at its end.
     fn cursor(self) -> u64 {
-        const { assert!(CURSOR_BITS + Self::SLOT_BITS <= f64::MANTISSA_DIGITS, "a cursor is exact as a double") };
+        // Clients may keep the cursor as a double.
+        const { assert!(CURSOR_BITS + Self::SLOT_BITS <= f64::MANTISSA_DIGITS) };
         if self.slot == SLOT_COUNT { 0 } else { self.inner << Self::SLOT_BITS | u64::from(self.slot) }
     }
 }
