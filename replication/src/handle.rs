@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use arc_swap::{ArcSwap, Cache};
 use holdfast_cluster::asks::{Ask, Failover};
@@ -123,6 +124,16 @@ impl Handle {
     /// How this master's replicas caught up with its log.
     pub fn catch_ups(&self) -> CatchUps {
         self.status.catch_ups()
+    }
+
+    /// Bytes of the messages that this node has sent to its replicas since its start.
+    pub fn stream_sent_bytes(&self) -> u64 {
+        self.status.stream_sent_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Bytes of the messages that this node has received from its masters since its start.
+    pub fn stream_received_bytes(&self) -> u64 {
+        self.status.stream_received_bytes.load(Ordering::Relaxed)
     }
 
     /// This replica's connection to its master; `None` on a master.

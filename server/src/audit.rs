@@ -2,10 +2,10 @@
 //! an incident the log says who did it.
 
 use crate::clients::ClientInfo;
+use crate::command_log;
 use crate::command_table::arguments::is;
 use crate::command_table::{CommandSpec, Flag};
 use crate::resp::{Arguments, quoting};
-use crate::slowlog;
 
 /// Subcommands of DEBUG that change nothing. The command table has no rows for them.
 const DEBUG_VIEWS: [&str; 3] = ["DIGEST", "OBJECT", "HELP"];
@@ -20,7 +20,7 @@ pub fn log_command(spec: &CommandSpec, arguments: Arguments<'_>, client: &Client
     let shown = |word: &Vec<u8>| {
         if is_plain(word) { String::from_utf8_lossy(word).into_owned() } else { quoting::quoted(word) }
     };
-    let words: Vec<String> = slowlog::shorten(arguments).iter().map(shown).collect();
+    let words: Vec<String> = command_log::shorten(arguments).iter().map(shown).collect();
     tracing::info!(client = %client.address, command = words.join(" "), "a command that changes this node");
 }
 

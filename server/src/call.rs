@@ -172,6 +172,10 @@ fn call_any_handler(
         | Handler::AllSlots(run)
         | Handler::SlotBySlot(run)
         | Handler::Plain(run) => run(context).map(|()| Next::Reply),
+        Handler::KeyOrNode(with_key, without) => match resolve(context.arguments)?.1.key_specs.is_empty() {
+            true => call_any_handler(node, session, &Handler::Node(*without), context, within),
+            false => with_key(context).map(|()| Next::Reply),
+        },
         Handler::Fenced => fenced(node, context).map(|()| Next::Reply),
         Handler::Node(run) | Handler::NodeSlotBySlot(run) => {
             run(&mut NodeContext { call: context, node, session, in_transaction: within == Within::Group })

@@ -36,6 +36,7 @@ pub fn keep_all_to_limit(clients: &Clients, config: &Config) {
 }
 
 fn close_largest(clients: &Clients, limit: u64) {
+    let evicted = &clients.evicted;
     let mut clients = clients.all();
     let mut bytes: u64 = clients.iter().map(|client| client.memory_bytes() as u64).sum();
     clients.retain(|client| !client.no_evict.load(Relaxed));
@@ -52,6 +53,7 @@ fn close_largest(clients: &Clients, limit: u64) {
             "closing the largest client: all clients together are above maxmemory-clients"
         );
         client.kill();
+        evicted.add(1);
         bytes = bytes.saturating_sub(own_bytes as u64);
     }
 }

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use crate::command_table::RowNumber;
 use crate::mailbox::Mailbox;
 use crate::platform::{self, SocketObserver};
+use crate::stats::Counter;
 
 /// The wait of a blocked client, as CLIENT UNBLOCK ends it.
 pub trait Unblock: Send + Sync + std::fmt::Debug {
@@ -86,6 +87,8 @@ pub struct ClientInfo {
     pub readonly: AtomicBool,
     /// The connection is to be closed.
     pub killed: AtomicBool,
+    /// It is closed because of `client-output-buffer-limit`.
+    pub is_over_output_limit: AtomicBool,
     /// Its socket, once a worker has the connection.
     pub socket: OnceLock<SocketObserver>,
     /// Wakes the connection's task when `killed` was set, or when the task has something to do with its
@@ -142,6 +145,12 @@ impl ClientInfo {
     /// client's own task notices it later.
     pub fn has_left(&self) -> bool {
         self.killed.load(Ordering::Acquire) || self.socket.get().is_some_and(SocketObserver::is_closed)
+    }
+
+    /// Closes the connection soon, because of `client-output-buffer-limit`.
+    pub fn kill_for_output(&self) {
+        self.is_over_output_limit.store(true, Ordering::Relaxed);
+        self.kill();
     }
 
     /// Closes the connection soon.
@@ -245,6 +254,8 @@ pub struct Clients {
     connected: Mutex<BTreeMap<u64, Arc<ClientInfo>>>,
     /// Memory of all clients, as last counted for each.
     memory_bytes: AtomicUsize,
+    /// Clients that were disconnected because of `maxmemory-clients`.
+    pub evicted: Counter,
 }
 
 impl Clients {
@@ -294,6 +305,7 @@ impl Clients {
             no_touch: AtomicBool::new(false),
             readonly: AtomicBool::new(false),
             killed: AtomicBool::new(false),
+            is_over_output_limit: AtomicBool::new(false),
             socket: OnceLock::new(),
             wake: WakeSignal::default(),
         })

@@ -70,6 +70,9 @@ pub async fn serve(worker: Rc<Worker>, stream: ClientStream, client: ConnectedCl
     {
         tracing::debug!(client = info.id, %error, "client connection failed");
     }
+    if info.is_over_output_limit.load(Ordering::Relaxed) {
+        connection.worker.node.stats.output_limit_disconnections.add(1);
+    }
     connection.outlet.close();
     connection.session.unwatch_all(connection.worker.node.store.slots());
     connection.session.unsubscribe_all(&connection.worker.node.channels);
@@ -115,7 +118,7 @@ impl Connection {
                     0
                 }
             };
-            self.worker.node.stats.input_bytes.add(count as u64);
+            self.worker.node.stats.count_read(count);
             // Messages that arrived before this input are sent before its replies.
             self.take_some_mail();
             if !self.run_unread().await? {
@@ -254,6 +257,7 @@ impl Connection {
         if bytes <= limit {
             return Ok(());
         }
+        self.worker.node.stats.input_limit_disconnections.add(1);
         tracing::warn!(%client, bytes, limit, "closing a client whose unread commands exceed client-query-buffer-limit");
         Err(disconnected())
     }
@@ -266,6 +270,7 @@ impl Connection {
             return Ok(());
         }
         let client = self.session.info.address;
+        self.session.info.kill_for_output();
         tracing::warn!(%client, bytes, limit, "closing a client whose replies exceed the hard client-output-buffer-limit");
         Err(disconnected())
     }

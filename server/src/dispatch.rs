@@ -1,17 +1,17 @@
 //! How each command is run, and by which function.
 
 use Handler::{
-    AllSlots, Blocking, Data, Durable, Fenced, Migrate, Node, NodeSlotBySlot, Patterns, Plain, Script,
-    SlotBySlot, Transaction,
+    AllSlots, Blocking, Data, Durable, Fenced, KeyOrNode, Migrate, Node, NodeSlotBySlot, Patterns, Plain,
+    Script, SlotBySlot, Transaction,
 };
 
 use crate::blocking::BlockingCommand;
 use crate::command_table::{CommandId, Flag};
 use crate::commands::context::{DataHandler, NodeHandler};
 use crate::commands::{
-    acl, bits, checkpoints, client, cluster, command, config, connection, debug, geo, hashes, hyperloglog,
-    info, keys, latency, lists, locks, module, pubsub, replication, sets, slowlog, sort, sorted_sets,
-    streams, strings, time, wait,
+    acl, bits, checkpoints, client, cluster, command, command_log, config, connection, debug, geo, hashes,
+    hot_keys, hyperloglog, info, keys, latency, lists, locks, memory, module, pubsub, replication, sets,
+    sort, sorted_sets, streams, strings, time, wait,
 };
 use crate::resp::Arguments;
 use crate::scripts::ScriptCommand;
@@ -31,6 +31,8 @@ pub enum Handler {
     Durable(DataHandler),
     /// As `Data`. The command may name more keys by patterns (SORT … GET), and locks their slots as it goes.
     Patterns(DataHandler),
+    /// A container. Subcommands with a key run the first as `Data`, the others the second as `Node`.
+    KeyOrNode(DataHandler, NodeHandler),
     /// HF.FENCED: runs the command in its arguments under the locks of the slots of its keys, if the given
     /// token holds the lock.
     Fenced,
@@ -64,6 +66,7 @@ impl Handler {
             Self::Data(_)
                 | Self::Durable(_)
                 | Self::Patterns(_)
+                | Self::KeyOrNode(..)
                 | Self::Fenced
                 | Self::Blocking(_)
                 | Self::Migrate

@@ -18,7 +18,7 @@ use crate::client_memory;
 use crate::config::MaxmemoryPolicy;
 use crate::key_events::Recorder;
 use crate::node::Node;
-use crate::{blocking, eviction, platform};
+use crate::{blocking, eviction, platform, route};
 
 /// Time between two searches for expired keys (Redis: 10 Hz).
 const EXPIRY_PERIOD_MS: u64 = 100;
@@ -41,9 +41,12 @@ pub async fn expire_keys(node: Arc<Node>) {
     loop {
         platform::sleep_ms(EXPIRY_PERIOD_MS).await;
         if node.active_expiry() && node.store.slots().has_volatile() {
-            let began_ms = platform::monotonic_ms();
+            let began_us = platform::monotonic_us();
             next = expire_for_a_while(&node, &mut scratch, next, &mut due);
-            node.latency.add_if_slow("expire-cycle", platform::monotonic_ms().saturating_sub(began_ms));
+            let took_us = platform::monotonic_us().saturating_sub(began_us);
+            node.stats.expiry_us.add(took_us);
+            node.stats.expiry_time_outs.add((took_us > EXPIRY_BUDGET_US).into());
+            node.latency.add_if_slow("expire-cycle", took_us / 1000);
         }
     }
 }
@@ -80,8 +83,7 @@ fn expire_for_a_while(node: &Node, scratch: &mut Scratch, first: u16, due: &mut 
             let mut due_fields = Vec::new();
             data.take_expired_fields(id, FIELD_BATCH, &mut due_fields);
             for ExpiredFields { key, fields } in &due_fields {
-                let fields = fields.iter().map(|field| (&**field).into()).collect();
-                data.mutate(&Mutation::FieldsExpired { key: (&**key).into(), fields });
+                data.expire_fields(key, fields.iter().map(|field| &**field));
             }
             let is_more_due = data.visit(id, |keys| keys.is_due(now_ms));
             // A client that is blocked in XREADGROUP is notified when its stream has expired.
@@ -111,7 +113,7 @@ fn expire_for_a_while(node: &Node, scratch: &mut Scratch, first: u16, due: &mut 
 
 /// Once a second: measures memory and rates, closes idle clients, and starts a checkpoint when one is due.
 pub async fn once_a_second(node: Arc<Node>) {
-    let mut commands = node.stats.commands.get();
+    let mut sampled_ms = platform::monotonic_ms();
     loop {
         platform::sleep_ms(1000).await;
         node.scripts.interrupt_late();
@@ -119,14 +121,14 @@ pub async fn once_a_second(node: Arc<Node>) {
             !node.scripts.is_stuck(platform::monotonic_ms()),
             "a script still runs half a minute after it had to end, and cannot be interrupted: this node ends its process, so that a replica can take over"
         );
-        let now = node.stats.commands.get();
-        let rate = now.saturating_sub(commands);
-        commands = now;
-        node.note_sample(client_memory::of_all(&node.clients), rate);
+        let now_ms = platform::monotonic_ms();
+        sample(&node, now_ms - std::mem::replace(&mut sampled_ms, now_ms));
+        node.hot_keys.end_if_due(now_ms);
         keep_to_maxmemory(&node);
         if let Some(cluster) = &node.cluster {
             let view = cluster.view();
             node.slot_marks.remove_outdated(|slot| matches!(view.owner(slot), Owner::Me(_)));
+            node.slot_costs.reset(|slot| !route::is_of_own_shard(&view, slot));
         }
         close_idle_clients(&node);
         close_slow_readers(&node, platform::wall_clock_ms());
@@ -134,6 +136,20 @@ pub async fn once_a_second(node: Arc<Node>) {
         if node.store.checkpoint_is_due() {
             node.checkpoint_in_background("checkpoint-log-size");
         }
+    }
+}
+
+/// Measures memory and rates, `elapsed_ms` after the last time.
+fn sample(node: &Node, elapsed_ms: u64) {
+    let (stats, rates) = (&node.stats, &node.stats.rates);
+    node.note_sample(client_memory::of_all(&node.clients));
+    stats.sample_over_memory(node.is_over_memory(&node.config.snapshot()), elapsed_ms);
+    rates.commands.sample(stats.commands.get(), elapsed_ms);
+    rates.input.sample(stats.input_bytes.get(), elapsed_ms);
+    rates.output.sample(stats.output_bytes.get(), elapsed_ms);
+    if let Some(peers) = node.peers() {
+        rates.stream_input.sample(peers.stream_received_bytes(), elapsed_ms);
+        rates.stream_output.sample(peers.stream_sent_bytes(), elapsed_ms);
     }
 }
 
@@ -207,7 +223,7 @@ fn close_slow_readers(node: &Node, now_ms: u64) {
                 limit = limit.soft_bytes,
                 "closing a client whose unread replies stay above the soft client-output-buffer-limit"
             );
-            client.kill();
+            client.kill_for_output();
         }
     }
 }

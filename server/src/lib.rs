@@ -42,8 +42,14 @@ pub mod key_events;
 pub mod partitioned_set;
 /// Client-side caches (CLIENT TRACKING).
 pub mod tracking;
-/// Commands that took long (SLOWLOG).
-pub mod slowlog;
+/// What one call of a command has cost.
+pub mod cost;
+/// Commands that took long, or were large (SLOWLOG, COMMANDLOG).
+pub mod command_log;
+/// What the commands of each slot have cost (CLUSTER SLOT-STATS).
+pub mod slot_costs;
+/// The keys that cost most (HOTKEYS).
+pub mod hot_keys;
 /// Logs commands that change the node, with the client that sent them.
 pub mod audit;
 /// Events that took long (LATENCY).

@@ -2,6 +2,8 @@
 
 /// The node's memory, and what is left of `maxmemory`.
 mod memory;
+/// Shows what commands have cost.
+mod costs;
 /// What a write needs of the other nodes.
 mod replicas;
 /// Applies changed settings.
@@ -18,9 +20,11 @@ use tokio::sync::mpsc;
 
 pub use self::replicas::Acknowledged;
 use crate::clients::Clients;
+use crate::command_log::CommandLogs;
 use crate::config::SharedConfig;
 use crate::databases::Databases;
 use crate::function_libraries::Libraries;
+use crate::hot_keys::HotKeys;
 use crate::key_event_queue::KeyEventQueue;
 use crate::latency::Latency;
 use crate::monitors::Monitors;
@@ -31,8 +35,8 @@ use crate::resp::Arguments;
 use crate::scripts::Scripts;
 use crate::session::Session;
 use crate::shutdown::Shutdown;
+use crate::slot_costs::SlotCosts;
 use crate::slot_marks::SlotMarks;
-use crate::slowlog::Slowlog;
 use crate::stats::Stats;
 use crate::tracking::Tracking;
 
@@ -61,8 +65,12 @@ pub struct Node {
     pub clients: Clients,
     /// Counters.
     pub stats: Stats,
-    /// Commands that took long (SLOWLOG).
-    pub slowlog: Slowlog,
+    /// Commands that took long, or were large (SLOWLOG, COMMANDLOG).
+    pub command_logs: CommandLogs,
+    /// What the commands of each slot have cost (CLUSTER SLOT-STATS).
+    pub slot_costs: SlotCosts,
+    /// The search for the keys that cost most (HOTKEYS).
+    pub hot_keys: HotKeys,
     /// Events that took long (LATENCY).
     pub latency: Latency,
     /// Lua scripts that this node knows or runs.
@@ -104,7 +112,6 @@ pub struct Node {
     peak_memory_bytes: AtomicU64,
     used_memory_bytes: AtomicU64,
     buffer_bytes: AtomicU64,
-    operations_per_second: AtomicU64,
     checkpoint_wanted: mpsc::UnboundedSender<&'static str>,
 }
 
@@ -123,7 +130,9 @@ impl Node {
         let snapshot = config.snapshot();
         snapshot.apply_layout();
         let node = Self {
-            slowlog: Slowlog::new(snapshot.slowlog_log_slower_than, snapshot.slowlog_max_len),
+            command_logs: CommandLogs::default(),
+            slot_costs: SlotCosts::default(),
+            hot_keys: HotKeys::default(),
             databases: Databases {
                 count: if cluster.is_some() { snapshot.cluster_databases } else { snapshot.databases },
                 in_cluster: cluster.is_some(),
@@ -159,7 +168,6 @@ impl Node {
             peak_memory_bytes: AtomicU64::new(0),
             used_memory_bytes: AtomicU64::new(0),
             buffer_bytes: AtomicU64::new(0),
-            operations_per_second: AtomicU64::new(0),
             shutdown: Shutdown::default(),
             checkpoint_wanted,
             config,
@@ -168,6 +176,7 @@ impl Node {
         node.store.slots().set_observer(node.tracking.clone());
         let node = Arc::new(node);
         node.configure_tracking();
+        node.configure_costs();
         node
     }
 
@@ -233,11 +242,6 @@ impl Node {
     /// WAITAOF: has the log synced soon, whatever `appendfsync` says.
     pub fn request_sync(&self) {
         self.store.log().request_sync();
-    }
-
-    /// Commands in the last second.
-    pub fn operations_per_second(&self) -> u64 {
-        self.operations_per_second.load(Ordering::Relaxed)
     }
 
     /// DEBUG SET-ACTIVE-EXPIRE: switches the search for expired keys on or off.

@@ -113,11 +113,25 @@ fn left_in_group(group: &Path) -> Option<u64> {
     Some(limit.saturating_sub(used.saturating_sub(cached)))
 }
 
-/// Memory of the process that is in RAM, bytes; 0 if the system does not tell.
-pub fn resident_bytes() -> u64 {
-    let Ok(statm) = std::fs::read_to_string("/proc/self/statm") else { return 0 };
-    let pages: u64 = statm.split(' ').nth(1).and_then(|pages| pages.parse().ok()).unwrap_or(0);
-    pages * rustix::param::page_size() as u64
+/// Memory of the machine, bytes; 0 if the system does not tell.
+pub fn total_memory_bytes() -> u64 {
+    field(&read("/proc/meminfo".as_ref()), "MemTotal:").unwrap_or(0) << 10
+}
+
+/// Memory of the process that is in RAM.
+pub struct ResidentMemory {
+    /// All of it.
+    pub bytes: u64,
+    /// The part that no file backs.
+    pub anonymous_bytes: u64,
+}
+
+/// Memory of the process that is in RAM; 0 if the system does not tell.
+pub fn resident_memory() -> ResidentMemory {
+    let statm = read("/proc/self/statm".as_ref());
+    let bytes_at =
+        |index| statm.split(' ').nth(index).and_then(number).unwrap_or(0) * rustix::param::page_size() as u64;
+    ResidentMemory { bytes: bytes_at(1), anonymous_bytes: bytes_at(1).saturating_sub(bytes_at(2)) }
 }
 
 /// CPU time of the process so far, in seconds: system, user.
@@ -127,8 +141,13 @@ pub fn cpu_seconds() -> (f64, f64) {
 
 /// CPU time of a thread so far, in seconds; 0 if it has ended, or the system does not tell.
 pub fn thread_cpu_seconds(thread: ThreadId) -> f64 {
-    let (system, user) = cpu_seconds_in(&format!("/proc/self/task/{}/stat", thread.0));
+    let (system, user) = cpu_seconds_of(thread);
     system + user
+}
+
+/// The same in two parts: system, user.
+pub fn cpu_seconds_of(thread: ThreadId) -> (f64, f64) {
+    cpu_seconds_in(&format!("/proc/self/task/{}/stat", thread.0))
 }
 
 fn cpu_seconds_in(path: &str) -> (f64, f64) {

@@ -186,7 +186,7 @@ pub fn send_to_clients(clients: &[Arc<ClientInfo>], messages: impl Into<Messages
                 limit = hard_bytes,
                 "closing a subscriber that leaves more unread than client-output-buffer-limit allows"
             );
-            client.kill();
+            client.kill_for_output();
         } else {
             client.wake.send();
         }

@@ -102,6 +102,8 @@ pub struct ReplyGate {
     era: Cell<u64>,
     /// Buffers for output, which are lent to connections that have some.
     spares: RefCell<Vec<Vec<u8>>>,
+    /// See [`Self::take_writes`].
+    writes: Cell<u64>,
 }
 
 /// How many empty buffers are kept for the next turn, and how large such a buffer may be.
@@ -121,6 +123,7 @@ impl ReplyGate {
             wake: Arc::default(),
             era: Cell::default(),
             spares: RefCell::default(),
+            writes: Cell::default(),
         }
     }
 
@@ -253,10 +256,17 @@ impl ReplyGate {
         let sent_in_batch = self.send_batch(&due);
         let mut sent = 0;
         for (index, outlet) in due.drain(..).enumerate() {
-            sent += outlet.send(sent_in_batch.get(index).copied().unwrap_or(0));
+            let bytes = outlet.send(sent_in_batch.get(index).copied().unwrap_or(0));
+            sent += bytes;
+            self.writes.set(self.writes.get() + u64::from(bytes > 0));
             self.hold_rest(&mut held_outlets, outlet);
         }
         sent
+    }
+
+    /// How often replies were sent to a client since the last call.
+    pub fn take_writes(&self) -> u64 {
+        self.writes.take()
     }
 
     /// Sends the beginning of each open output with one system call for all of them. Returns the bytes sent

@@ -2,7 +2,7 @@
 //! (Redis Cluster specification, "Redirection and resharding").
 
 use holdfast_cluster::change::NodeAddress;
-use holdfast_cluster::view::{DownReason, Owner, Routes};
+use holdfast_cluster::view::{DownReason, Owner, Routes, View};
 use holdfast_ids::SlotId;
 
 use crate::command_table::errors::CommandError;
@@ -102,6 +102,11 @@ pub fn may_serve(
 pub fn waits_for_handover(routes: &Routes, slot: SlotId, request: Request) -> bool {
     let reads_here = request.readonly_command && request.readonly_client;
     routes.taking_over && !reads_here && matches!(routes.owner(slot), Owner::MyMaster(_))
+}
+
+/// Whether the slot belongs to this node's shard, of which this node may be the master or a replica.
+pub fn is_of_own_shard(view: &View, slot: SlotId) -> bool {
+    matches!(view.owner(slot), Owner::Me(_) | Owner::MyMaster(_))
 }
 
 #[cfg(test)]

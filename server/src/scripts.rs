@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::platform::{self, ThreadId};
 use crate::resp::Arguments;
+use crate::stats::Counter;
 
 /// Of how many scripts a node remembers whether they use several slots.
 const SLOT_USES_MAX: usize = 10_000;
@@ -231,12 +232,42 @@ impl Drop for RunningScript {
     }
 }
 
+/// Memory of the Lua states of all workers of this process, bytes.
+static LUA_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// The memory of one Lua state, as it is counted in the total of all.
+#[derive(Default)]
+pub struct LuaMemory(usize);
+
+impl LuaMemory {
+    /// Memory of all Lua states, bytes, as of the end of their last scripts.
+    pub fn total_bytes() -> usize {
+        LUA_BYTES.load(Ordering::Relaxed)
+    }
+
+    /// Counts the state as this large. Small changes are left out, because all workers share the total.
+    pub fn set(&mut self, bytes: usize) {
+        if bytes.abs_diff(self.0) >= 4096 {
+            LUA_BYTES.fetch_add(bytes.wrapping_sub(self.0), Ordering::Relaxed);
+            self.0 = bytes;
+        }
+    }
+}
+
+impl Drop for LuaMemory {
+    fn drop(&mut self) {
+        LUA_BYTES.fetch_sub(self.0, Ordering::Relaxed);
+    }
+}
+
 /// The node's scripts.
 #[derive(Default)]
 pub struct Scripts {
     known: Mutex<KnownScripts>,
     /// See [`Self::generation`].
     removals: AtomicU64,
+    /// Scripts from EVAL that were removed because there were too many.
+    pub evicted: Counter,
     running: Mutex<Vec<Arc<RunningScript>>>,
     /// How many scripts have run for longer than [`LONG_MS`].
     long_running: Arc<AtomicUsize>,
@@ -290,6 +321,7 @@ impl Scripts {
             let Some(oldest) = known.evaluated.pop_front() else { return };
             let bytes = known.texts.remove(&oldest).map_or(0, |text| text.len());
             known.evaluated_bytes -= bytes;
+            self.evicted.add(1);
             self.removals.fetch_add(1, Ordering::Release);
         }
     }

@@ -1,11 +1,13 @@
 //! Counters for INFO: relaxed atomics, one set per node, and one per command.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
 use crate::command_table::RowNumber;
+use crate::platform::ThreadId;
 
 /// A counter.
 #[derive(Default, Debug)]
@@ -15,6 +17,11 @@ impl Counter {
     /// Counts `n` more.
     pub fn add(&self, n: u64) {
         self.0.fetch_add(n, Ordering::Relaxed);
+    }
+
+    /// Counts `n` fewer.
+    pub fn subtract(&self, n: u64) {
+        self.0.fetch_sub(n, Ordering::Relaxed);
     }
 
     /// Sets the count.
@@ -31,6 +38,43 @@ impl Counter {
     pub fn reset(&self) {
         self.set(0);
     }
+}
+
+/// How fast a total grows.
+#[derive(Default, Debug)]
+pub struct Rate {
+    sampled_total: Counter,
+    per_second: Counter,
+}
+
+impl Rate {
+    /// Takes the total as it is `elapsed_ms` after the sample before.
+    pub fn sample(&self, total: u64, elapsed_ms: u64) {
+        // A total that has shrunk was reset meanwhile.
+        let growth = total.checked_sub(self.sampled_total.get()).unwrap_or(total);
+        self.per_second.set((growth * 1000 + elapsed_ms / 2) / elapsed_ms.max(1));
+        self.sampled_total.set(total);
+    }
+
+    /// The growth in a second, between the last two samples.
+    pub fn per_second(&self) -> u64 {
+        self.per_second.get()
+    }
+}
+
+/// The rates that INFO shows.
+#[derive(Default, Debug)]
+pub struct Rates {
+    /// Commands.
+    pub commands: Rate,
+    /// Bytes from clients.
+    pub input: Rate,
+    /// Bytes to clients.
+    pub output: Rate,
+    /// Bytes from the master.
+    pub stream_input: Rate,
+    /// Bytes to replicas.
+    pub stream_output: Rate,
 }
 
 /// How long a command took, in the steps of LATENCY HISTOGRAM: up to 1, 2, 4 … microseconds. The last step is
@@ -118,8 +162,18 @@ impl CommandStats {
 /// How many error codes are counted separately. Scripts can make up any number of them.
 const ERROR_CODES_MAX: usize = 128;
 
-/// The node's counters.
+/// The counters of each command, by [`RowNumber`].
 #[derive(Debug)]
+struct PerCommand(Box<[CommandStats]>);
+
+impl Default for PerCommand {
+    fn default() -> Self {
+        Self(RowNumber::all().map(|_| CommandStats::default()).collect())
+    }
+}
+
+/// The node's counters.
+#[derive(Default, Debug)]
 pub struct Stats {
     /// Connections accepted.
     pub connections: Counter,
@@ -135,6 +189,30 @@ pub struct Stats {
     pub input_bytes: Counter,
     /// Bytes sent to clients.
     pub output_bytes: Counter,
+    /// Reads from clients' sockets.
+    pub reads: Counter,
+    /// How often replies were sent to a client.
+    pub writes: Counter,
+    /// How fast some of the totals grow.
+    pub rates: Rates,
+    /// The thread of the worker that began first.
+    pub first_worker: OnceLock<ThreadId>,
+    /// Clients that are blocked now, and have a timeout.
+    pub blocked_with_timeout: Counter,
+    /// Clients that were disconnected because of `client-query-buffer-limit`.
+    pub input_limit_disconnections: Counter,
+    /// Clients that were disconnected because of `client-output-buffer-limit`.
+    pub output_limit_disconnections: Counter,
+    /// Wrong passwords.
+    pub wrong_passwords: Counter,
+    /// Time of all searches for expired keys, microseconds.
+    pub expiry_us: Counter,
+    /// Searches for expired keys that used up their time.
+    pub expiry_time_outs: Counter,
+    /// For how long memory was above `maxmemory` in all, ms.
+    pub over_memory_total_ms: Counter,
+    /// For how long it has been above now, ms.
+    pub over_memory_now_ms: Counter,
     /// Expired keys that were deleted.
     pub expired_keys: Counter,
     /// Keys that were evicted because memory was needed.
@@ -149,36 +227,31 @@ pub struct Stats {
     pub error_replies: Counter,
     /// The same by error code.
     errors: Mutex<BTreeMap<Box<str>, u64>>,
-    /// The counters of each command, by [`RowNumber`].
-    per_command: Box<[CommandStats]>,
-}
-
-impl Default for Stats {
-    fn default() -> Self {
-        Self {
-            connections: Counter::default(),
-            rejected_connections: Counter::default(),
-            io_uring_workers: Counter::default(),
-            certificate_ends_at_s: Counter::default(),
-            commands: Counter::default(),
-            input_bytes: Counter::default(),
-            output_bytes: Counter::default(),
-            expired_keys: Counter::default(),
-            evicted_keys: Counter::default(),
-            keyspace_hits: Counter::default(),
-            keyspace_misses: Counter::default(),
-            redirections: Counter::default(),
-            error_replies: Counter::default(),
-            errors: Mutex::default(),
-            per_command: RowNumber::all().map(|_| CommandStats::default()).collect(),
-        }
-    }
+    per_command: PerCommand,
 }
 
 impl Stats {
     /// One command's counters.
     pub fn command(&self, row: RowNumber) -> &CommandStats {
-        &self.per_command[row.number()]
+        &self.per_command.0[row.number()]
+    }
+
+    /// Counts a read from a client's socket.
+    pub fn count_read(&self, bytes: usize) {
+        if bytes > 0 {
+            self.reads.add(1);
+            self.input_bytes.add(bytes as u64);
+        }
+    }
+
+    /// Counts the time since the last sample as above `maxmemory`, or as below it.
+    pub fn sample_over_memory(&self, is_over: bool, elapsed_ms: u64) {
+        if is_over {
+            self.over_memory_total_ms.add(elapsed_ms);
+            self.over_memory_now_ms.add(elapsed_ms);
+        } else {
+            self.over_memory_now_ms.reset();
+        }
     }
 
     /// Counts an error that was sent.
@@ -214,6 +287,15 @@ impl Stats {
             &self.commands,
             &self.input_bytes,
             &self.output_bytes,
+            &self.reads,
+            &self.writes,
+            &self.input_limit_disconnections,
+            &self.output_limit_disconnections,
+            &self.wrong_passwords,
+            &self.expiry_us,
+            &self.expiry_time_outs,
+            &self.over_memory_total_ms,
+            &self.over_memory_now_ms,
             &self.expired_keys,
             &self.evicted_keys,
             &self.keyspace_hits,
@@ -223,7 +305,7 @@ impl Stats {
         ];
         counters.into_iter().for_each(Counter::reset);
         self.errors.lock().clear();
-        self.per_command.iter().for_each(CommandStats::reset);
+        self.per_command.0.iter().for_each(CommandStats::reset);
     }
 }
 
@@ -254,6 +336,16 @@ mod tests {
         let percentiles =
             [0.0, 50.0, 60.0, 61.0, 100.0].map(|percent| stats.percentile(percent).microseconds());
         assert_eq!(percentiles, [1, 1, 1, 4, 4]);
+    }
+
+    #[test]
+    fn a_rate_is_the_growth_in_a_second_also_after_a_reset() {
+        let rate = Rate::default();
+        let rates = [(100, 1000), (400, 2000), (30, 1000)].map(|(total, elapsed_ms)| {
+            rate.sample(total, elapsed_ms);
+            rate.per_second()
+        });
+        assert_eq!(rates, [100, 150, 30]);
     }
 
     #[test]

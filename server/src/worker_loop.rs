@@ -18,6 +18,7 @@ use crate::worker::{Accepted, Worker};
 
 /// Runs a worker until the node shuts down, which closes `accepted`.
 pub async fn run(node: Arc<Node>, mut accepted: UnboundedReceiver<Accepted>) {
+    node.stats.first_worker.get_or_init(platform::ThreadId::current);
     let scratch = RefCell::new(RunScratch::new(&node));
     let gate = ReplyGate::new(batch_sender(&node));
     let worker = Rc::new(Worker { node, gate, scratch, input: RefCell::default() });
@@ -94,6 +95,7 @@ async fn release_replies(worker: Rc<Worker>) {
             }
         });
         worker.node.stats.output_bytes.add(sent as u64);
+        worker.node.stats.writes.add(worker.gate.take_writes());
         if store.log().is_poisoned() {
             worker.gate.break_off_held();
         }

@@ -161,6 +161,21 @@ impl Keyspace {
         self.memory + self.keys.memory_bytes() + self.expiries.memory_bytes() + of_fields
     }
 
+    /// The part of [`Self::memory_bytes`] that the table of keys takes.
+    pub(crate) fn table_bytes(&self) -> usize {
+        self.keys.memory_bytes()
+    }
+
+    /// The part of [`Self::memory_bytes`] that the index of keys that expire takes.
+    pub(crate) fn expiries_bytes(&self) -> usize {
+        self.expiries.memory_bytes()
+    }
+
+    /// The expiry time of the key that expires after `rank` others.
+    pub(crate) fn expiry_ms_at(&self, rank: usize) -> Option<u64> {
+        self.expiries.get(rank).map(|(at_ms, _)| at_ms)
+    }
+
     /// The earliest expiry time of all keys, in milliseconds since 1970; `None` when no key expires.
     pub fn next_expiry_ms(&self) -> Option<u64> {
         self.expiries.first().map(|(at_ms, _)| at_ms)

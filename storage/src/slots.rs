@@ -15,6 +15,8 @@ mod watch;
 mod slot;
 /// All slots of a node.
 mod all_slots;
+/// Figures for INFO that no total keeps.
+mod survey;
 /// What a command has changed and not committed yet.
 mod uncommitted;
 /// The locked slots of one command.
@@ -29,8 +31,9 @@ use crate::types::ValueRef;
 pub use all_slots::Slots;
 pub use lookups::Lookups;
 pub use observer::{ChangeObserver, KeyEventListener};
-pub use set::{LockedSlots, NotHeld, Refusal, Scratch};
+pub use set::{LockedSlots, NotHeld, Refusal, Scratch, SlotSize};
 pub use slot::{MoveState, ReplayError, Slot};
+pub use survey::{DatabaseSurvey, Survey};
 pub use waiting_clients::DatabaseKey;
 pub use watch::{QueuedClientRef, WatchFlag};
 

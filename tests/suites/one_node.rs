@@ -8,6 +8,7 @@ mod crash_recovery;
 mod databases;
 mod functions;
 mod garbage;
+mod info;
 mod key_events;
 mod pubsub;
 mod replicaof;

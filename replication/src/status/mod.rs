@@ -33,6 +33,9 @@ pub struct Status {
     memory_left: AtomicU64,
     replicas: Mutex<Vec<ReplicaInfo>>,
     catch_ups: Mutex<CatchUps>,
+    /// Bytes of the messages that this node has sent to its replicas, and received from its master.
+    pub(crate) stream_sent_bytes: AtomicU64,
+    pub(crate) stream_received_bytes: AtomicU64,
     master_link: Mutex<Option<MasterLink>>,
     links: Mutex<Vec<Link>>,
     refused_nodes: AtomicUsize,
@@ -57,6 +60,8 @@ impl Status {
             memory_left: AtomicU64::new(u64::MAX),
             replicas: Mutex::default(),
             catch_ups: Mutex::default(),
+            stream_sent_bytes: AtomicU64::new(0),
+            stream_received_bytes: AtomicU64::new(0),
             master_link: Mutex::default(),
             links: Mutex::default(),
             refused_nodes: AtomicUsize::new(0),

@@ -2,6 +2,7 @@
 //! acknowledges it. Repeats that until it is told to stop.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use holdfast_ids::{Epoch, LogPoint, Lsn, NodeId, ShardId};
@@ -416,6 +417,7 @@ impl FollowTask {
                 return Err(self.on_mismatch(error).await);
             }
             if let Some(body) = body {
+                self.context.status.stream_received_bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
                 writer.send_until(self.on_message(&body), &sign_of_life, heartbeat_ms).await??;
                 is_agreed = true;
                 // The time that this node needed for the message does not count as the master's silence.

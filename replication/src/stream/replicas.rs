@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use holdfast_cluster::in_sync::{Ack, Follower, OutOfSyncReason, SetChange, WriteAck};
 use holdfast_cluster::in_sync_keeper::{CommitTerms, InSyncChange, InSyncKeeper};
@@ -326,6 +327,11 @@ impl Replicas {
     /// connection's number.
     pub fn begin_copying(&self, node: NodeId, start_lsn: Lsn) -> u64 {
         self.begin(node, Stage::Copying(start_lsn), ReplicaProgress::default(), Some(Lsn::ZERO))
+    }
+
+    /// Counts a message of this length that is sent to a replica.
+    pub fn count_sent(&self, bytes: usize) {
+        self.status.stream_sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Counts a full copy for a replica whose own log ends at `their_end`.

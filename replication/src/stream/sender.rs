@@ -340,7 +340,13 @@ impl Stream<'_> {
 
     async fn send(&self, writer: &mut BusWriter, message: &Message<'_>) -> Result<(), SendError> {
         self.check_still_master()?;
-        writer.send_with(|out| Ok(message.encode_into(out)?)).await
+        let encode = |out: &mut bytes::BytesMut| {
+            let before = out.len();
+            message.encode_into(out)?;
+            self.sender.replicas.count_sent(out.len() - before);
+            Ok(())
+        };
+        writer.send_with(encode).await
     }
 
     /// Decides how the replica continues, and tells it. Returns the connection's number and what to send.

@@ -16,6 +16,7 @@ use super::wait::{Answer, BlockedClient};
 use crate::clients::{ClientInfo, Unblock};
 use crate::command_table::errors::{CommandError, CommandResult};
 use crate::command_table::{CommandId, RowNumber};
+use crate::cost::Cost;
 use crate::node::Node;
 use crate::platform;
 use crate::resp::{Arguments, Protocol, ReplyWriter};
@@ -96,7 +97,12 @@ impl QueuedClient for QueueEntry {
     fn finish(&self, committed: &Result<Lsn, AppendError>, era: u64) {
         let (mut bytes, nanoseconds) = std::mem::take(&mut *self.taken.lock());
         // Before the answer, so that a client that has it finds its command in the slow log.
-        self.node.slowlog.add_if_slow(nanoseconds, self.id, &self.words(), &self.client);
+        let words = self.words();
+        self.node.note_cost(
+            self.id,
+            &Cost { words: &words, nanoseconds, reply_bytes: bytes.len() as u64 },
+            &self.client,
+        );
         let lsn = committed.as_ref().copied().unwrap_or_else(|error| {
             bytes.clear();
             ReplyWriter::new(&mut bytes, self.protocol).error(&CommandError::misconf(error));
@@ -179,6 +185,7 @@ impl BlockedRequest {
         });
         keys.iter().for_each(|key| data.enqueue_client(key, queue_position.number, &entry));
         *client.blocked.lock() = Some(blocked.clone());
+        node.stats.blocked_with_timeout.add(queue_position.deadline_ms.is_some().into());
         Ok(Box::new(Self {
             node,
             client,
@@ -244,6 +251,7 @@ impl Drop for BlockedRequest {
     fn drop(&mut self) {
         self.blocked.leave();
         *self.client.blocked.lock() = None;
+        self.node.stats.blocked_with_timeout.subtract(self.queue_position.deadline_ms.is_some().into());
         let slots = self.node.store.slots();
         self.keys.iter().for_each(|key| slots.dequeue_client(self.database, key, self.queue_position.number));
     }

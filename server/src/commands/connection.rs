@@ -67,6 +67,7 @@ fn check_password(
         ));
     }
     if user.is_some_and(|name| name != b"default") || !context.node.password_is(password) {
+        context.node.stats.wrong_passwords.add(1);
         return Err(CommandError::WrongPass);
     }
     context.session.authenticated = true;

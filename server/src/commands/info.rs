@@ -1,37 +1,51 @@
 //! INFO: Redis's sections and field names, and holdfast's own section `# Log`.
 
+use std::cell::LazyCell;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
 use holdfast_ids::DatabaseId;
 use holdfast_storage::log::LogHealth;
+use holdfast_storage::slots::Survey;
 
 use crate::command_table::RowNumber;
 use crate::commands::context::{CommandResult, Next, NodeContext};
 use crate::commands::info_replication;
+use crate::commands::memory::MemoryFigures;
+use crate::config::AppendFsync;
 use crate::node::Node;
 use crate::platform;
 use crate::pubsub::SubscriptionKind;
+use crate::scripts::LuaMemory;
+use crate::stats::Rate;
 
-type Section = fn(&Node, &mut String);
+/// A survey of all slots. One INFO makes at most one, and none if its sections have nothing to look for.
+type LazySurvey<'s> = LazyCell<Survey, &'s dyn Fn() -> Survey>;
+
+/// The function that writes a section.
+#[derive(Clone, Copy)]
+enum Section {
+    Plain(fn(&Node, &mut String)),
+    Surveyed(fn(&Node, &LazySurvey<'_>, &mut String)),
+}
 
 /// Every section in the order of INFO's output: its name, whether plain INFO includes it, and the function
 /// that writes it.
 const SECTIONS: &[(&str, bool, Section)] = &[
-    ("Server", true, server),
-    ("Clients", true, clients),
-    ("Memory", true, memory),
-    ("Persistence", true, persistence),
-    ("Log", true, log),
-    ("Stats", true, stats),
-    ("Replication", true, replication),
-    ("CPU", true, cpu),
-    ("Modules", true, modules),
-    ("Commandstats", false, commandstats),
-    ("Errorstats", true, errorstats),
-    ("Latencystats", false, latencystats),
-    ("Cluster", true, cluster),
-    ("Keyspace", true, keyspace),
+    ("Server", true, Section::Plain(server)),
+    ("Clients", true, Section::Surveyed(clients)),
+    ("Memory", true, Section::Plain(memory)),
+    ("Persistence", true, Section::Plain(persistence)),
+    ("Log", true, Section::Plain(log)),
+    ("Stats", true, Section::Surveyed(stats)),
+    ("Replication", true, Section::Plain(replication)),
+    ("CPU", true, Section::Plain(cpu)),
+    ("Modules", true, Section::Plain(modules)),
+    ("Commandstats", false, Section::Plain(commandstats)),
+    ("Errorstats", true, Section::Plain(errorstats)),
+    ("Latencystats", false, Section::Plain(latencystats)),
+    ("Cluster", true, Section::Plain(cluster)),
+    ("Keyspace", true, Section::Surveyed(keyspace)),
 ];
 
 /// INFO [section …]
@@ -47,6 +61,8 @@ pub fn info(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 
 fn describe(node: &Arc<Node>, wanted: &[String]) -> String {
     let mut text = String::new();
+    let make_survey = || node.store.slots().survey(platform::wall_clock_ms());
+    let survey = LazySurvey::new(&make_survey);
     for &(name, by_default, section) in SECTIONS {
         let chosen = if wanted.is_empty() {
             by_default
@@ -62,7 +78,10 @@ fn describe(node: &Arc<Node>, wanted: &[String]) -> String {
                 text.push_str("\r\n");
             }
             line(&mut text, format_args!("# {name}"));
-            section(node, &mut text);
+            match section {
+                Section::Plain(write) => write(node, &mut text),
+                Section::Surveyed(write) => write(node, &survey, &mut text),
+            }
         }
     }
     text
@@ -109,53 +128,102 @@ fn server(node: &Node, text: &mut String) {
     );
 }
 
-fn clients(node: &Node, text: &mut String) {
+fn clients(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     let all = node.clients.all();
     let largest =
         |of: fn(&crate::clients::ClientInfo) -> usize| all.iter().map(|client| of(client)).max().unwrap_or(0);
     use std::sync::atomic::Ordering::Relaxed;
+    let count = |is: fn(&crate::clients::ClientInfo) -> bool| all.iter().filter(|client| is(client)).count();
+    let watching = count(|client| client.watched.load(Relaxed) > 0);
+    let nothing = Survey::default();
+    let keys = if watching + count(|client| client.blocked.lock().is_some()) > 0 { survey } else { &nothing };
     fields!(text,
         "connected_clients": all.len(),
         "cluster_connections": node.cluster.as_ref().map_or(0, |cluster| cluster.link_count()),
         "maxclients": node.config.snapshot().maxclients,
         "client_recent_max_input_buffer": largest(|client| client.query_buffer_bytes.load(Relaxed)),
         "client_recent_max_output_buffer": largest(|client| client.output_buffer_bytes.load(Relaxed)),
-        "blocked_clients": all.iter().filter(|client| client.is_waiting.load(Relaxed)).count(),
+        "blocked_clients": count(|client| client.is_waiting.load(Relaxed)),
         "tracking_clients": node.tracking.sizes().clients,
-        "clients_in_timeout_table": 0,
+        "pubsub_clients": count(|client| client.subscription_counts.iter().any(|count| count.load(Relaxed) > 0)),
+        "watching_clients": watching,
+        "clients_in_timeout_table": node.stats.blocked_with_timeout.get(),
+        "total_watched_keys": keys.watched_keys,
+        "total_blocking_keys": keys.awaited_keys,
+        "total_blocking_keys_on_nokey": keys.keys_with_awaited_deletion,
     );
 }
 
 fn memory(node: &Node, text: &mut String) {
-    node.measure_memory();
-    let used = node.used_memory_bytes();
-    let resident = platform::resident_bytes();
+    let memory = MemoryFigures::of(node);
     let config = node.config.snapshot();
     let (pending, freed) = holdfast_storage::deferred_free_counts();
-    let (scripts, script_bytes) = node.scripts.size();
     let libraries = node.libraries.now();
+    let (machine, lua) = (platform::total_memory_bytes(), LuaMemory::total_bytes() as u64);
     fields!(text,
-        "used_memory": used,
-        "used_memory_human": human(used),
-        "used_memory_rss": resident,
-        "used_memory_rss_human": human(resident),
-        "used_memory_peak": node.peak_memory_bytes(),
-        "used_memory_peak_human": human(node.peak_memory_bytes()),
-        "used_memory_startup": node.store.slots().own_bytes(),
-        "used_memory_dataset": node.store.slots().memory_bytes(),
-        "used_memory_scripts": script_bytes,
-        "mem_not_counted_for_evict": 0,
-        "number_of_cached_scripts": scripts,
+        "used_memory": memory.used,
+        "used_memory_human": human(memory.used),
+        "used_memory_rss": memory.resident,
+        "used_memory_rss_human": human(memory.resident),
+        "used_memory_peak": memory.peak,
+        "used_memory_peak_human": human(memory.peak),
+        "used_memory_peak_perc": format_args!("{:.2}%", memory.peak_percent()),
+        "used_memory_overhead": memory.overhead(),
+        "used_memory_startup": memory.startup,
+        "used_memory_dataset": memory.dataset,
+        "used_memory_dataset_perc": format_args!("{:.2}%", memory.dataset_percent()),
+        "allocator_allocated": memory.used,
+        "allocator_active": memory.allocator_active,
+        "allocator_resident": memory.allocator_resident,
+        "total_system_memory": machine,
+        "total_system_memory_human": human(machine),
+        "used_memory_lua": lua,
+        "used_memory_vm_eval": lua,
+        "used_memory_lua_human": human(lua),
+        "used_memory_scripts_eval": memory.scripts,
+        "number_of_cached_scripts": node.scripts.size().0,
         "number_of_functions": libraries.function_count(),
         "number_of_libraries": libraries.libraries.len(),
+        // Functions run in the Lua states of scripts.
+        "used_memory_vm_functions": 0,
+        "used_memory_vm_total": lua,
+        "used_memory_vm_total_human": human(lua),
+        "used_memory_functions": memory.functions,
+        "used_memory_scripts": memory.scripts + memory.functions,
+        "used_memory_scripts_human": human(memory.scripts + memory.functions),
         "maxmemory": config.maxmemory,
         "maxmemory_human": human(config.maxmemory),
         "maxmemory_policy": config.maxmemory_policy,
-        "mem_fragmentation_ratio": format_args!("{:.2}", resident as f64 / used.max(1) as f64),
+    );
+    for (name, excess) in [
+        ("allocator_frag", memory.allocator_fragmentation()),
+        ("allocator_rss", memory.allocator_rss()),
+        ("rss_overhead", memory.rss_overhead()),
+        ("mem_fragmentation", memory.fragmentation()),
+    ] {
+        line(text, format_args!("{name}_ratio:{:.2}", excess.ratio));
+        line(text, format_args!("{name}_bytes:{}", excess.bytes));
+    }
+    fields!(text,
+        // All of `used_memory` counts for `maxmemory`.
+        "mem_not_counted_for_evict": 0,
+        // Replicas are served from the log on the disk.
+        "mem_replication_backlog": 0,
+        "mem_total_replication_buffers": 0,
+        "mem_clients_slaves": 0,
+        "mem_clients_normal": memory.clients,
+        "mem_cluster_links": memory.links,
+        "mem_aof_buffer": memory.log_buffer,
         "mem_allocator": "mimalloc",
+        "active_defrag_running": 0,
         "lazyfree_pending_objects": pending,
         "lazyfreed_objects": freed,
     );
+}
+
+/// Writes fields of Redis that count what holdfast never does.
+fn zeros(text: &mut String, names: &[&str]) {
+    names.iter().for_each(|name| line(text, format_args!("{name}:0")));
 }
 
 fn human(bytes: u64) -> String {
@@ -173,20 +241,38 @@ fn persistence(node: &Node, text: &mut String) {
     let health = node.store.log().health();
     let stats = node.store.log().stats();
     let scrub = node.store.scrub_stats();
+    let positions = node.store.log().positions();
+    let is_sync_due = node.config.snapshot().appendfsync != AppendFsync::No
+        && positions.durable_lsn() < positions.written_lsn();
     fields!(text,
         "loading": 0,
         "async_loading": 0,
-        "rdb_changes_since_last_save": checkpoint.log_bytes_since,
+        "rdb_changes_since_last_save": node.store.changes_since_checkpoint(),
         "rdb_bgsave_in_progress": u8::from(checkpoint.running),
         "rdb_last_save_time": checkpoint.last_at_ms / 1000,
         "rdb_last_bgsave_status": if checkpoint.failed > 0 { "err" } else { "ok" },
         "failed_checkpoints": checkpoint.failed,
         "rdb_last_bgsave_time_sec": checkpoint.last_took_ms / 1000,
+        "rdb_current_bgsave_time_sec": checkpoint.running_ms.map_or(-1, |ms| ms as i64 / 1000),
+        "rdb_saves": checkpoint.completed,
+        // Expired keys are loaded, too, and are deleted afterwards.
+        "rdb_last_load_keys_expired": 0,
+        "rdb_last_load_keys_loaded": node.store.keys_at_start(),
         "aof_enabled": 1,
+        // The log is never rewritten: checkpoints keep it short.
         "aof_rewrite_in_progress": 0,
+        "aof_rewrite_scheduled": 0,
+        "aof_last_rewrite_time_sec": -1,
+        "aof_current_rewrite_time_sec": -1,
+        "aof_rewrites": 0,
+        "aof_pending_rewrite": 0,
         "aof_last_bgrewrite_status": "ok",
         "aof_last_write_status": if matches!(health, LogHealth::Good) { "ok" } else { "err" },
         "aof_current_size": stats.bytes,
+        "aof_base_size": node.store.manifest().image_bytes(),
+        "aof_buffer_length": stats.unwritten_bytes,
+        "aof_pending_bio_fsync": u8::from(is_sync_due),
+        "aof_delayed_fsync": stats.slow_fsyncs,
         "scrub_in_progress": u8::from(scrub.running),
         "scrub_pass_bytes": scrub.pass_bytes,
         "scrub_pass_bytes_left": scrub.bytes_left,
@@ -198,6 +284,9 @@ fn persistence(node: &Node, text: &mut String) {
         "scrub_damage_unmended": scrub.unrepaired,
         "scrub_last_damage": scrub.last_damage,
     );
+    // holdfast never forks.
+    zeros(text, &["current_cow_peak", "current_cow_size", "current_cow_size_age", "rdb_last_cow_size"]);
+    zeros(text, &["aof_last_cow_size", "module_fork_in_progress", "module_fork_last_cow_size"]);
     // Left out when the operating system does not say it: then the disk has other troubles, which the log's
     // health shows.
     if let Ok((free_bytes, needed_bytes)) = node.store.disk_space() {
@@ -229,22 +318,42 @@ fn log(node: &Node, text: &mut String) {
     );
 }
 
-fn stats(node: &Node, text: &mut String) {
+fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     let stats = &node.stats;
     let tracking = node.tracking.sizes();
     let catch_ups = node.peers().map(|peers| peers.catch_ups()).unwrap_or_default();
+    let (slots, rates) = (node.store.slots(), &stats.rates);
+    let kbps = |rate: &Rate| format!("{:.2}", rate.per_second() as f64 / 1024.0);
+    let expired_percent = if slots.volatile_count() > 0 { survey.expired_percent() } else { 0.0 };
+    let if_threaded = |count| if node.worker_count > 1 { count } else { 0 };
     fields!(text,
         "total_connections_received": stats.connections.get(),
         "total_commands_processed": stats.commands.get(),
-        "instantaneous_ops_per_sec": node.operations_per_second(),
+        "instantaneous_ops_per_sec": rates.commands.per_second(),
         "total_net_input_bytes": stats.input_bytes.get(),
         "total_net_output_bytes": stats.output_bytes.get(),
+        "total_net_repl_input_bytes": node.peers().map_or(0, |peers| peers.stream_received_bytes()),
+        "total_net_repl_output_bytes": node.peers().map_or(0, |peers| peers.stream_sent_bytes()),
+        "instantaneous_input_kbps": kbps(&rates.input),
+        "instantaneous_output_kbps": kbps(&rates.output),
+        "instantaneous_input_repl_kbps": kbps(&rates.stream_input),
+        "instantaneous_output_repl_kbps": kbps(&rates.stream_output),
         "rejected_connections": stats.rejected_connections.get(),
         "sync_full": catch_ups.full,
         "sync_partial_ok": catch_ups.partial,
         "sync_partial_err": catch_ups.partial_refused,
         "expired_keys": stats.expired_keys.get(),
+        // Redis's name, and Valkey's.
+        "expired_subkeys": slots.expired_fields(),
+        "expired_fields": slots.expired_fields(),
+        "expired_stale_perc": format_args!("{expired_percent:.2}"),
+        "expired_time_cap_reached_count": stats.expiry_time_outs.get(),
+        "expire_cycle_cpu_milliseconds": stats.expiry_us.get() / 1000,
         "evicted_keys": stats.evicted_keys.get(),
+        "evicted_clients": node.clients.evicted.get(),
+        "evicted_scripts": node.scripts.evicted.get(),
+        "total_eviction_exceeded_time": stats.over_memory_total_ms.get(),
+        "current_eviction_exceeded_time": stats.over_memory_now_ms.get(),
         "keyspace_hits": stats.keyspace_hits.get(),
         "keyspace_misses": stats.keyspace_misses.get(),
         "pubsub_channels": node.channels.count_of(SubscriptionKind::Channel),
@@ -253,22 +362,42 @@ fn stats(node: &Node, text: &mut String) {
         "tracking_total_items": tracking.items,
         "tracking_total_prefixes": tracking.prefixes,
         "pubsubshard_channels": node.channels.count_of(SubscriptionKind::ShardChannel),
-        "latest_fork_usec": 0,
         // MIGRATE opens a connection each time.
         "migrate_cached_sockets": 0,
         "total_error_replies": stats.error_replies.get(),
+        "total_reads_processed": stats.reads.get(),
+        "total_writes_processed": stats.writes.get(),
+        "io_threaded_reads_processed": if_threaded(stats.reads.get()),
+        "io_threaded_writes_processed": if_threaded(stats.writes.get()),
+        "client_query_buffer_limit_disconnections": stats.input_limit_disconnections.get(),
+        "client_output_buffer_limit_disconnections": stats.output_limit_disconnections.get(),
+        "acl_access_denied_auth": stats.wrong_passwords.get(),
     );
+    // holdfast has no fork, no defragmentation and no ACLs. Its replicas take no writes, and run no commands
+    // of their master.
+    zeros(text, &["latest_fork_usec", "total_forks", "active_defrag_hits", "active_defrag_misses"]);
+    zeros(text, &["active_defrag_key_hits", "active_defrag_key_misses"]);
+    zeros(text, &["acl_access_denied_cmd", "acl_access_denied_key", "acl_access_denied_channel"]);
+    zeros(text, &["slave_expires_tracked_keys", "unexpected_error_replies"]);
 }
 
 fn replication(node: &Node, text: &mut String) {
     info_replication::write(node, |name, value| line(text, format_args!("{name}:{value}")));
 }
 
-fn cpu(_: &Node, text: &mut String) {
+fn cpu(node: &Node, text: &mut String) {
+    // Redis's main thread runs the commands, so boards take its time for the load of one worker.
+    let worker = node.stats.first_worker.get().map(|&thread| platform::cpu_seconds_of(thread));
+    let (worker_system, worker_user) = worker.unwrap_or_default();
     let (system, user) = platform::cpu_seconds();
     fields!(text,
         "used_cpu_sys": format_args!("{system:.6}"),
         "used_cpu_user": format_args!("{user:.6}"),
+        // holdfast starts no other process.
+        "used_cpu_sys_children": "0.000000",
+        "used_cpu_user_children": "0.000000",
+        "used_cpu_sys_main_thread": format_args!("{worker_system:.6}"),
+        "used_cpu_user_main_thread": format_args!("{worker_user:.6}"),
     );
 }
 
@@ -319,12 +448,13 @@ fn cluster(node: &Node, text: &mut String) {
     fields!(text, "cluster_enabled": u8::from(node.cluster.is_some()));
 }
 
-fn keyspace(node: &Node, text: &mut String) {
+fn keyspace(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     let slots = node.store.slots();
     for number in 0..node.databases.count {
         let (keys, volatile) = slots.counts_of(DatabaseId(number as u8));
         if keys > 0 {
-            text.push_str(&format!("db{number}:keys={keys},expires={volatile},avg_ttl=0"));
+            let ttl_ms = if volatile > 0 { survey.databases[number as usize].average_ttl_ms() } else { 0 };
+            text.push_str(&format!("db{number}:keys={keys},expires={volatile},avg_ttl={ttl_ms}"));
             // Valkey and Redis have different names for the number of hashes with fields that expire. Both
             // names come after the fields that older clients know.
             match slots.with_volatile_fields(DatabaseId(number as u8)) {

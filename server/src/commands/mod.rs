@@ -49,6 +49,8 @@ pub mod tracking;
 pub mod client;
 /// CONFIG.
 pub mod config;
+/// MEMORY, except USAGE, and the figures of INFO memory.
+pub mod memory;
 /// The fields of INFO replication.
 pub mod info_replication;
 /// INFO.
@@ -65,8 +67,10 @@ pub mod checkpoints;
 pub mod replication;
 /// WAIT and WAITAOF.
 pub mod wait;
-/// SLOWLOG.
-pub mod slowlog;
+/// SLOWLOG and COMMANDLOG.
+pub mod command_log;
+/// HOTKEYS.
+pub mod hot_keys;
 /// DEBUG.
 pub mod debug;
 /// LATENCY.

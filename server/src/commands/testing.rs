@@ -242,6 +242,7 @@ fn call_handler(id: CommandId, context: &mut DataContext<'_, '_>) -> CommandResu
         Handler::Data(run)
         | Handler::Durable(run)
         | Handler::Patterns(run)
+        | Handler::KeyOrNode(run, _)
         | Handler::AllSlots(run)
         | Handler::SlotBySlot(run)
         | Handler::Plain(run) => run(context),

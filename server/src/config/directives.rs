@@ -26,7 +26,7 @@ pub enum Status {
 pub struct Directive {
     /// Its name in lower case.
     pub name: &'static str,
-    /// An older name of it, if Redis has one.
+    /// Another name of it, if Redis or Valkey has one.
     pub alias: Option<&'static str>,
     /// What it holds.
     pub kind: ValueKind,
@@ -371,8 +371,13 @@ pub static DIRECTIVES: &[Directive] = &[
         .not_needed(STREAMED),
     integer("repl-timeout", 1, i32::MAX as i64, "60").fixed(),
     // Seeing what happens.
-    integer("slowlog-log-slower-than", -1, i64::MAX, "10000"),
-    integer("slowlog-max-len", 0, i64::MAX, "128"),
+    integer("slowlog-log-slower-than", -1, i64::MAX, "10000").alias("commandlog-execution-slower-than"),
+    integer("slowlog-max-len", 0, i64::MAX, "128").alias("commandlog-slow-execution-max-len"),
+    integer("commandlog-request-larger-than", -1, i64::MAX, "1048576"),
+    integer("commandlog-large-request-max-len", 0, i64::MAX, "128"),
+    integer("commandlog-reply-larger-than", -1, i64::MAX, "1048576"),
+    integer("commandlog-large-reply-max-len", 0, i64::MAX, "128"),
+    flag("cluster-slot-stats-enabled", "no"),
     integer("latency-monitor-threshold", 0, i64::MAX, "0"),
     flag("latency-tracking", "yes"),
     row("latency-tracking-info-percentiles", ValueKind::Percentiles, "50 99 99.9"),

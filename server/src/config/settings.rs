@@ -465,6 +465,16 @@ settings! {
     slowlog_log_slower_than: i64 = "slowlog-log-slower-than",
     /// Slow commands remembered.
     slowlog_max_len: u64 = "slowlog-max-len",
+    /// Bytes from which a request is large (COMMANDLOG); negative for none.
+    commandlog_request_larger_than: i64 = "commandlog-request-larger-than",
+    /// Large requests remembered.
+    commandlog_large_request_max_len: u64 = "commandlog-large-request-max-len",
+    /// Bytes from which a reply is large (COMMANDLOG); negative for none.
+    commandlog_reply_larger_than: i64 = "commandlog-reply-larger-than",
+    /// Commands with large replies remembered.
+    commandlog_large_reply_max_len: u64 = "commandlog-large-reply-max-len",
+    /// Whether CLUSTER SLOT-STATS shows memory, time and traffic of each slot, besides its number of keys.
+    cluster_slot_stats_enabled: bool = "cluster-slot-stats-enabled",
     /// Milliseconds after which a script is ended; 0 for never.
     busy_reply_threshold: u64 = "busy-reply-threshold",
     /// Milliseconds from which an event's latency is remembered; 0 for none.

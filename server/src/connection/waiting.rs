@@ -84,12 +84,13 @@ impl Connection {
             writable = outlet.stream.writable(), if is_blocked => {
                 writable?;
                 worker.node.stats.output_bytes.add(outlet.resume() as u64);
+                worker.node.stats.writes.add(1);
                 session.info.note_activity();
             }
             read = read_ahead(worker, input, unread), if !*input_is_over => {
                 let count = read?;
                 *input_is_over = count == 0;
-                worker.node.stats.input_bytes.add(count as u64);
+                worker.node.stats.count_read(count);
                 session.info.query_buffer_bytes.store(unread.len(), Ordering::Relaxed);
             }
         }

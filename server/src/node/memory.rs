@@ -28,9 +28,17 @@ impl Node {
         self.used_memory_bytes.load(Ordering::Relaxed)
     }
 
-    /// The highest value that [`Self::used_memory_bytes`] has had.
-    pub fn peak_memory_bytes(&self) -> u64 {
-        self.peak_memory_bytes.load(Ordering::Relaxed)
+    /// Notes that the node uses this much memory. Returns the most that it has used.
+    pub fn raise_peak_memory(&self, used_bytes: u64) -> u64 {
+        self.peak_memory_bytes.fetch_max(used_bytes, Ordering::Relaxed).max(used_bytes)
+    }
+
+    /// Stores the memory of clients that the housekeeping has measured, and updates
+    /// [`Self::used_memory_bytes`].
+    pub fn note_sample(&self, buffer_bytes: u64) {
+        self.buffer_bytes.store(buffer_bytes, Ordering::Relaxed);
+        self.measure_memory();
+        self.report_memory_left();
     }
 
     /// Updates [`Self::used_memory_bytes`]. The size of the data is kept up to date with every change, so
@@ -38,15 +46,7 @@ impl Node {
     pub fn measure_memory(&self) {
         let used_memory_bytes = self.all_memory_bytes();
         self.used_memory_bytes.store(used_memory_bytes, Ordering::Relaxed);
-        self.peak_memory_bytes.fetch_max(used_memory_bytes, Ordering::Relaxed);
-    }
-
-    /// Stores what the housekeeping has measured.
-    pub fn note_sample(&self, buffer_bytes: u64, operations_per_second: u64) {
-        self.buffer_bytes.store(buffer_bytes, Ordering::Relaxed);
-        self.measure_memory();
-        self.report_memory_left();
-        self.operations_per_second.store(operations_per_second, Ordering::Relaxed);
+        self.raise_peak_memory(used_memory_bytes);
     }
 
     /// Tells other masters how much memory is left, so that they do not hand over slots whose keys would not

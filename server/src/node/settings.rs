@@ -9,11 +9,9 @@ impl Node {
         let config = self.config.snapshot();
         config.apply_layout();
         self.configure_tracking();
+        self.configure_costs();
         for name in changed {
             match *name {
-                "slowlog-log-slower-than" | "slowlog-max-len" => {
-                    self.slowlog.configure(config.slowlog_log_slower_than, config.slowlog_max_len);
-                }
                 "requirepass" | "masterauth" => {
                     if let Some(standalone) = &self.standalone {
                         standalone.set_secrets(bus_settings::secrets_without_cluster(&config));

@@ -99,7 +99,15 @@ pub fn run_request(
     // It was the position of this request.
     session.queue_position = None;
     if let (Some(call), true) = (&found, scratch.turn.is_called) {
-        count_call(node, session, call, &outcome, &mut scratch.turn, started_ns);
+        count_call(
+            node,
+            session,
+            call,
+            &outcome,
+            &mut scratch.turn,
+            started_ns,
+            output.bytes.len().saturating_sub(start),
+        );
     }
     session.monitor_lines = MonitorLines::default();
     if session.reply_mode != ReplyMode::On {
@@ -166,6 +174,7 @@ fn count_call(
     outcome: &Outcome,
     turn: &mut Turn,
     started_ns: u64,
+    reply_bytes: usize,
 ) {
     let Turn { clock, tally, .. } = turn;
     if clock.now_ns == started_ns {
@@ -175,7 +184,7 @@ fn count_call(
     tally.switch_to(call, node, session, clock.wall_ms());
     tally.count(nanoseconds, node);
     if !matches!(outcome, Outcome::Blocked(_)) {
-        tally::note_if_slow(node, session, call, nanoseconds);
+        tally::note_cost(node, session, call, nanoseconds, reply_bytes);
     }
     tally::show_to_monitors(node, session, call);
     if session.caching != Caching::Unset && session.transaction.is_none() {

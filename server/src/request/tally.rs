@@ -7,6 +7,7 @@ use holdfast_storage::slots::Lookups;
 
 use crate::call::Call;
 use crate::command_table::{CommandId, CommandSpec, Flag, RowNumber};
+use crate::cost::Cost;
 use crate::node::Node;
 use crate::session::Session;
 use crate::stats::DurationBucket;
@@ -80,11 +81,21 @@ pub(super) fn show_to_monitors(node: &Node, session: &Session, call: &Call<'_>) 
     }
 }
 
-/// Enters a slow command for SLOWLOG and LATENCY.
+/// Notes what a command has cost: for SLOWLOG, LATENCY and their relatives.
 #[inline]
-pub(super) fn note_if_slow(node: &Node, session: &Session, call: &Call<'_>, nanoseconds: u64) {
+pub(super) fn note_cost(
+    node: &Node,
+    session: &Session,
+    call: &Call<'_>,
+    nanoseconds: u64,
+    reply_bytes: usize,
+) {
     const MILLISECOND: u64 = 1_000_000;
-    node.slowlog.add_if_slow(nanoseconds, call.id, call.words, &session.info);
+    node.note_cost(
+        call.id,
+        &Cost { words: call.words, nanoseconds, reply_bytes: reply_bytes as u64 },
+        &session.info,
+    );
     if nanoseconds >= MILLISECOND {
         let event = if call.spec.has(Flag::Fast) { "fast-command" } else { "command" };
         node.latency.add_if_slow(event, nanoseconds / MILLISECOND);

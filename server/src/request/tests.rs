@@ -8,7 +8,7 @@ use holdfast_ids::{SlotId, SlotRange};
 use holdfast_storage::slots::{MoveState, Scratch};
 
 use super::Outcome;
-use super::tally::note_if_slow;
+use super::tally::note_cost;
 use crate::call::Call;
 use crate::command_table::CommandId;
 use crate::commands::testing::Reply;
@@ -71,7 +71,8 @@ fn the_slow_log_has_a_blocked_command_once_it_is_served_and_not_its_wait() {
     let (mut waits, mut pushes) = (node.client(), node.client());
     waits.call("CLIENT SETNAME waiting");
     let Outcome::Blocked(_blocked) = waits.request("BLPOP list 0") else { panic!("the list is empty") };
-    let logged = || node.node.slowlog.newest(9).into_iter().find(|command| command.arguments[0] == b"BLPOP");
+    let logged =
+        || node.node.command_logs.slow.newest(9).into_iter().find(|command| command.arguments[0] == b"BLPOP");
     assert!(logged().is_none(), "it has not ended yet");
     std::thread::sleep(WAIT);
     assert_eq!(pushes.call("RPUSH list element"), "1");
@@ -80,7 +81,7 @@ fn the_slow_log_has_a_blocked_command_once_it_is_served_and_not_its_wait() {
         (command.arguments.join(&b' '), command.client_name),
         (b"BLPOP list 0".to_vec(), b"waiting".to_vec())
     );
-    assert!(command.microseconds < WAIT.as_micros() as u64, "{} µs", command.microseconds);
+    assert!(command.amount < WAIT.as_micros() as u64, "{} µs", command.amount);
 }
 
 #[test]
@@ -89,9 +90,9 @@ fn a_request_is_slow_from_the_thresholds_on() {
     let test = TestNode::open(&[&["--port", "0"][..], &options].concat());
     let (node, client, id) = (&test.node, test.client(), CommandId::Get);
     let noted = |nanoseconds| {
-        note_if_slow(node, &client.session, &Call::new(id, id.spec(), &[b"GET", b"k"]), nanoseconds);
+        note_cost(node, &client.session, &Call::new(id, id.spec(), &[b"GET", b"k"]), nanoseconds, 0);
         let latest = node.latency.latest().pop().map(|event| (event.name, event.last_ms));
-        (node.slowlog.len(), latest)
+        (node.command_logs.slow.len(), latest)
     };
     assert_eq!(noted(1_499_999), (0, None));
     assert_eq!(noted(1_999_999), (1, None));

@@ -14,7 +14,7 @@ use super::needs::{Needs, written_bytes};
 use super::outcome::{Outcome, Stop};
 use super::routed::check_route;
 use super::scratch::{RunScratch, Turn};
-use super::tally::{note_if_slow, show_to_monitors};
+use super::tally::{note_cost, show_to_monitors};
 use super::under_locks::{Request, run_under_locks};
 use crate::call::{Call, Within};
 use crate::command_table::errors::{CommandError, CommandResult};
@@ -275,7 +275,7 @@ fn run_each<'c>(
         show_to_monitors(node, session, call);
         let nanoseconds = turn.clock.read() - started_ns;
         turn.tally.count(nanoseconds, node);
-        note_if_slow(node, session, call, nanoseconds);
+        note_cost(node, session, call, nanoseconds, context.reply.position().saturating_sub(start));
     }
     Ok(after_all)
 }

@@ -22,7 +22,7 @@ use crate::command_table::errors::CommandError;
 use crate::commands::context::CommandResult;
 use crate::function_libraries::{Library, ScriptFlags, is_valid_name, without_shebang};
 use crate::resp::Protocol;
-use crate::scripts::{RunningScript, Scripts, Sha};
+use crate::scripts::{LuaMemory, RunningScript, Scripts, Sha};
 
 /// Most memory that one worker's Lua state may use, in bytes.
 const MEMORY_BYTES_MAX: usize = 512 << 20;
@@ -35,6 +35,7 @@ const KNOWN_TEXT_BYTES_MAX: usize = 16 << 10;
 
 thread_local! {
     static VM: RefCell<Option<Vm>> = const { RefCell::new(None) };
+    static MEMORY: RefCell<LuaMemory> = RefCell::default();
 }
 
 /// Runs `work` with this worker's Lua state, which is created when it is first needed.
@@ -51,6 +52,7 @@ pub fn with<R>(work: impl FnOnce(&mut Vm) -> CommandResult<R>) -> CommandResult<
         if vm.is_spent() {
             *slot = None;
         }
+        MEMORY.with_borrow_mut(|memory| memory.set(slot.as_ref().map_or(0, |vm| vm.lua.used_memory())));
         result
     })
 }

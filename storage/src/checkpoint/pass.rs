@@ -167,12 +167,19 @@ pub struct PassProgress {
     passes_done: AtomicU64,
     passes_failed: AtomicU64,
     last_took_ms: AtomicU64,
+    /// When the running or newest pass began, on the monotonic clock.
+    began_ms: AtomicU64,
 }
 
 impl PassProgress {
     /// Whether a pass is running.
     pub fn is_running(&self) -> bool {
         self.running.load(Ordering::Relaxed)
+    }
+
+    /// For how long the running pass has run.
+    pub fn running_ms(&self) -> Option<u64> {
+        self.is_running().then(|| clock::monotonic_ms().saturating_sub(self.began_ms.load(Ordering::Relaxed)))
     }
 
     /// Number of slots that the running or newest pass has to image, and number of those it has imaged.
@@ -246,6 +253,7 @@ impl Checkpointer {
         }
         let running = Running(&self.progress);
         let began = clock::monotonic_ms();
+        self.progress.began_ms.store(began, Ordering::Relaxed);
         let outcome = self.pass(source);
         let took_ms = clock::monotonic_ms().saturating_sub(began);
         self.progress.last_took_ms.store(took_ms, Ordering::Relaxed);

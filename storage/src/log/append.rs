@@ -32,6 +32,15 @@ impl Log {
     /// # Errors
     /// As [`Self::append`].
     pub fn append_group<'r>(&self, group: impl Iterator<Item = &'r mut [u8]>) -> Result<Lsn, AppendError> {
+        self.append_of_kind(RecordKind::Mutations, group)
+    }
+
+    #[inline]
+    fn append_of_kind<'r>(
+        &self,
+        kind: RecordKind,
+        group: impl Iterator<Item = &'r mut [u8]>,
+    ) -> Result<Lsn, AppendError> {
         if self.health.load(Ordering::Acquire) == POISONED {
             return Err(self.refusal());
         }
@@ -39,6 +48,7 @@ impl Log {
         for records in group {
             finish_crcs(records, pending.end());
             pending.bytes.extend_from_slice(records);
+            pending.changes += u64::from(kind == RecordKind::Mutations);
         }
         Ok(pending.end())
     }
@@ -157,6 +167,7 @@ impl Log {
         let mut newest = known;
         let mut offset = 0;
         let mut in_group = false;
+        let mut changes = 0;
         while offset < bytes.len() {
             let lsn = at.advance(offset as u64);
             let record =
@@ -165,6 +176,7 @@ impl Log {
                 return Err(AppendError::OldEpoch { known: newest, found: record.header.epoch });
             }
             newest = record.header.epoch;
+            changes += u64::from(record.header.kind == RecordKind::Mutations);
             in_group = record.header.flags & MORE_FOLLOWS != 0;
             offset += record.bytes.len();
         }
@@ -177,6 +189,7 @@ impl Log {
                 return Err(AppendError::Gap { end: pending.end(), found: at });
             }
             pending.bytes.extend_from_slice(bytes);
+            pending.changes += changes;
             pending.end()
         };
         self.epoch.fetch_max(newest.0, Ordering::AcqRel);
@@ -220,7 +233,7 @@ impl Log {
         let mut record = Vec::new();
         encode_record(&mut record, &header, &master.0);
         self.epoch.store(epoch.0, Ordering::Release);
-        let end = self.append(&mut record)?;
+        let end = self.append_of_kind(header.kind, [&mut record[..]].into_iter())?;
         self.write_up_to(end)?;
         Ok(end)
     }

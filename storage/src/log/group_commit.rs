@@ -11,7 +11,6 @@
 //! In a simulated world a task replaces the thread.
 
 use std::io;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -230,8 +229,7 @@ impl Log {
             }
         }
         self.finish_rotation_after_sync(&active)?;
-        self.commit.last_fsync_us.store(clock::monotonic_us() - started_us, Ordering::Relaxed);
-        self.commit.fsyncs.fetch_add(1, Ordering::Relaxed);
+        self.commit.count_sync(clock::monotonic_us() - started_us);
         if self.until_mark_allowed().is_zero() {
             self.write_mark_or_fail(target)?;
         }

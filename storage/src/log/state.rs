@@ -56,6 +56,13 @@ pub struct LogStats {
     pub fsyncs: u64,
     /// How long the last sync took, in microseconds.
     pub last_fsync_us: u64,
+    /// Number of syncs since the log was opened that took longer than two seconds.
+    pub slow_fsyncs: u64,
+    /// Bytes of records that are appended and not written yet.
+    pub unwritten_bytes: u64,
+    /// Number of records with changes that were appended since the log was opened. A request makes one for
+    /// each slot that it changes.
+    pub changes: u64,
 }
 
 /// A log, open for appending. Workers, replication and checkpoints share it.
@@ -141,11 +148,15 @@ impl Log {
         let writer = self.writer.lock();
         let first = writer.sealed.front().map_or(writer.active.first_lsn, |segment| segment.first_lsn);
         let (fsyncs, last_fsync_us) = self.commit.sync_stats();
+        let pending = self.pending.lock();
         LogStats {
             segments: writer.sealed.len() as u64 + 1,
             bytes: writer.active.end_lsn.since(first),
             fsyncs,
             last_fsync_us,
+            slow_fsyncs: self.commit.slow_syncs(),
+            unwritten_bytes: pending.bytes.len() as u64,
+            changes: pending.changes,
         }
     }
 

@@ -27,8 +27,9 @@ pub(super) struct SyncState {
     pub(super) waker: ThreadWaker,
     /// Held during a sync and during a truncation, so that no sync works on records that are being removed.
     pub(super) exclusive: Mutex<()>,
-    pub(super) fsyncs: AtomicU64,
-    pub(super) last_fsync_us: AtomicU64,
+    fsyncs: AtomicU64,
+    last_fsync_us: AtomicU64,
+    slow_fsyncs: AtomicU64,
     /// When the durable mark was last written, on the monotonic clock.
     pub(super) marked_at_us: AtomicU64,
 }
@@ -42,6 +43,7 @@ impl SyncState {
             exclusive: Mutex::new(()),
             fsyncs: AtomicU64::new(0),
             last_fsync_us: AtomicU64::new(0),
+            slow_fsyncs: AtomicU64::new(0),
             marked_at_us: AtomicU64::new(0),
         }
     }
@@ -85,6 +87,20 @@ impl SyncState {
 
     pub(super) fn stop(&self) {
         self.waker.stop();
+    }
+
+    /// Counts a sync that has taken this long.
+    pub(super) fn count_sync(&self, took_us: u64) {
+        // After this time Redis counts `aof_delayed_fsync`.
+        const SLOW_US: u64 = 2_000_000;
+        self.last_fsync_us.store(took_us, Ordering::Relaxed);
+        self.fsyncs.fetch_add(1, Ordering::Relaxed);
+        self.slow_fsyncs.fetch_add(u64::from(took_us > SLOW_US), Ordering::Relaxed);
+    }
+
+    /// Number of syncs that took longer than two seconds.
+    pub(super) fn slow_syncs(&self) -> u64 {
+        self.slow_fsyncs.load(Ordering::Relaxed)
     }
 
     /// Number of syncs so far, and how long the last one took in microseconds.

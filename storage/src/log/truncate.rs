@@ -15,7 +15,7 @@ use super::segment::{
 };
 use super::segment_scan::rescan;
 use super::state::Log;
-use super::writer::{Pending, Writer};
+use super::writer::Writer;
 use crate::platform::files;
 
 /// Folder inside the log's directory for removed parts of the log.
@@ -144,7 +144,7 @@ impl Log {
         files::sync_directory(&self.directory)?;
         let epoch = writer.history.last().map_or(Epoch::ZERO, |&(epoch, _)| epoch);
         self.epoch.store(epoch.0, Ordering::Release);
-        *self.pending.lock() = Pending::starting_at(at);
+        self.pending.lock().restart_at(at);
         self.positions.restart(at, at);
         self.accept_writes_if_space();
         Ok(())
@@ -249,7 +249,7 @@ impl Log {
         let epoch = history.last().map_or(Epoch::ZERO, |&(epoch, _)| epoch);
         writer.history = history;
         self.epoch.store(epoch.0, Ordering::Release);
-        *self.pending.lock() = Pending::starting_at(first_lsn);
+        self.pending.lock().restart_at(first_lsn);
         self.positions.restart(first_lsn, first_lsn);
         self.accept_writes_if_space();
         Ok(kept)

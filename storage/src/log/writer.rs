@@ -15,11 +15,18 @@ pub(super) struct Pending {
     pub(super) bytes: Vec<u8>,
     /// LSN of `bytes[0]`.
     pub(super) start: Lsn,
+    /// See [`super::LogStats::changes`]. It is counted here because appending holds this lock anyway.
+    pub(super) changes: u64,
 }
 
 impl Pending {
     pub(super) fn starting_at(start: Lsn) -> Self {
-        Self { bytes: Vec::new(), start }
+        Self { bytes: Vec::new(), start, changes: 0 }
+    }
+
+    /// Drops the records, and goes on at `start`.
+    pub(super) fn restart_at(&mut self, start: Lsn) {
+        *self = Self { changes: self.changes, ..Self::starting_at(start) };
     }
 
     /// LSN after the last record.

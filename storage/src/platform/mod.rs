@@ -18,6 +18,8 @@ pub mod clock;
 pub mod files;
 /// Boot id and process id.
 pub mod machine;
+/// What the allocator holds, and returning free memory to the system.
+pub mod heap;
 /// Ends the process when a thread panics.
 pub mod panics;
 /// Random bytes and ids.

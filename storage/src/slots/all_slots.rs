@@ -25,6 +25,8 @@ pub struct Slots {
     system_version: AtomicU64,
     /// Bytes of memory of keys and values in all slots.
     memory_bytes: AtomicI64,
+    /// Number of fields of hashes that commands have deleted because they had expired.
+    pub(super) expired_fields: AtomicU64,
     /// Set while commands must not change anything, because another node is the slots' master or is about to
     /// be.
     closed: AtomicBool,
@@ -45,6 +47,7 @@ impl Default for Slots {
             counts: (0..=DatabaseId::SYSTEM.0).map(|_| DatabaseCounts::default()).collect(),
             system_version: AtomicU64::new(0),
             memory_bytes: AtomicI64::new(0),
+            expired_fields: AtomicU64::new(0),
             closed: AtomicBool::new(false),
             undecided: AtomicUsize::new(0),
             observer: OnceLock::new(),
@@ -173,6 +176,16 @@ impl Slots {
     /// Number of a database's hashes with fields that expire.
     pub fn with_volatile_fields(&self, database: DatabaseId) -> u64 {
         self.counts[usize::from(database.0)].with_volatile_fields.load(Ordering::Relaxed).max(0) as u64
+    }
+
+    /// Number of fields of hashes that this node has deleted because they had expired.
+    pub fn expired_fields(&self) -> u64 {
+        self.expired_fields.load(Ordering::Relaxed)
+    }
+
+    /// Sets [`Self::expired_fields`] to 0 (CONFIG RESETSTAT).
+    pub fn reset_expired_fields(&self) {
+        self.expired_fields.store(0, Ordering::Relaxed);
     }
 
     /// Changes whenever something in [`DatabaseId::SYSTEM`] may have changed, by a command or by another

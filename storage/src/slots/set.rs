@@ -116,6 +116,15 @@ enum MultiSlotLock<'a> {
     Exclusive(#[allow(dead_code, reason = "held")] RwLockWriteGuard<'a, ()>),
 }
 
+/// How much a slot holds.
+#[derive(Clone, Copy, Debug)]
+pub struct SlotSize {
+    /// Number of keys that clients see.
+    pub keys: u64,
+    /// Bytes of memory of keys, values and indexes.
+    pub memory_bytes: u64,
+}
+
 /// Why a command does not hold a slot ([`LockedSlots::hold_if`]).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NotHeld {
@@ -348,6 +357,19 @@ impl LockedSlots<'_> {
         match self.position(id) {
             Some(position) => work(self.held[position].slot.visible_keys(self.database)),
             None => self.visit_unheld(id, |slot| work(slot.visible_keys(self.database))),
+        }
+    }
+
+    /// How much a slot holds in all databases. It is visited as by [`Self::visit`].
+    pub fn size_of(&self, id: SlotId) -> SlotSize {
+        let size = |slot: &Slot| {
+            let selectable = slot.databases().filter(|(database, _)| database.is_selectable());
+            let keys = selectable.map(|(database, _)| slot.visible_keys(database).len() as u64).sum();
+            SlotSize { keys, memory_bytes: slot.memory_bytes() as u64 }
+        };
+        match self.position(id) {
+            Some(position) => size(&self.held[position].slot),
+            None => self.visit_unheld(id, size),
         }
     }
 

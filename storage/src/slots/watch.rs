@@ -113,6 +113,16 @@ impl Watchers {
         }
     }
 
+    /// Number of keys that clients watch.
+    pub fn watched_keys(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// For each key on which clients are blocked: whether one of them must be notified when it is deleted.
+    pub fn awaited_keys(&self) -> impl Iterator<Item = bool> {
+        self.queues.values().map(|queue| queue.want_deletion > 0)
+    }
+
     /// Whether no client watches a key here or is blocked on one.
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.queues.is_empty()

@@ -30,6 +30,10 @@ pub struct CheckpointStats {
     pub covered_lsn: Lsn,
     /// Bytes of log that images do not cover.
     pub log_bytes_since: u64,
+    /// How many checkpoints were completed since the start.
+    pub completed: u64,
+    /// For how long the running checkpoint has run.
+    pub running_ms: Option<u64>,
 }
 
 impl Store {
@@ -51,6 +55,7 @@ impl Store {
         if let Some(Err(error)) = &lent {
             tracing::warn!(%error, "the space kept for a full disk could not be used for a checkpoint");
         }
+        let changes = self.changes();
         let result = self.checkpointer.run(&Source::new(self));
         drop(lent);
         match result {
@@ -62,6 +67,7 @@ impl Store {
             self.decide_on_writes_anew();
         }
         let report = result?;
+        self.changes_at_checkpoint.store(changes, Ordering::Relaxed);
         self.last_checkpoint_at_ms.store(clock::wall_clock_ms(), Ordering::Relaxed);
         let horizon = self.oldest_to_keep(report.covered_lsn);
         match self.log.release_below(horizon) {
@@ -180,6 +186,21 @@ impl Store {
         self.log.segment_size().min(self.slots.memory_bytes() + (1 << 20))
     }
 
+    fn changes(&self) -> u64 {
+        self.changes_at_start + self.log.stats().changes
+    }
+
+    /// Number of records with changes since the newest complete checkpoint began.
+    pub fn changes_since_checkpoint(&self) -> u64 {
+        let imaged = self.changes_at_checkpoint.load(Ordering::Relaxed);
+        self.changes().saturating_sub(imaged)
+    }
+
+    /// Number of keys that images and log brought back at the start.
+    pub fn keys_at_start(&self) -> u64 {
+        self.keys_at_start
+    }
+
     /// Figures of checkpoints for INFO.
     pub fn checkpoint_stats(&self) -> CheckpointStats {
         let progress = self.checkpointer.progress();
@@ -191,6 +212,8 @@ impl Store {
             last_took_ms: progress.last_took_ms(),
             covered_lsn,
             log_bytes_since: self.log.positions().written_lsn().since(covered_lsn),
+            completed: progress.passes().0,
+            running_ms: progress.running_ms(),
         }
     }
 }

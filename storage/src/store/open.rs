@@ -151,6 +151,9 @@ impl Store {
         let received = Received::default();
         let store = Self {
             directory,
+            keys_at_start: slots.key_count(),
+            changes_at_start: records,
+            changes_at_checkpoint: AtomicU64::new(0),
             slots,
             log,
             checkpointer: Checkpointer::new(manifest, PassSettings::default()),

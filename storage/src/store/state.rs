@@ -87,6 +87,11 @@ pub struct Store {
     pub(super) maintaining: LongMutex<()>,
     pub(super) last_checkpoint_at_ms: AtomicU64,
     pub(super) failed_checkpoints: AtomicU64,
+    /// Number of keys, and of records that were replayed, at the start.
+    pub(super) keys_at_start: u64,
+    pub(super) changes_at_start: u64,
+    /// Number of changes, those replayed at the start included, when the newest complete checkpoint began.
+    pub(super) changes_at_checkpoint: AtomicU64,
     /// The pause after a checkpoint that failed.
     pub(super) checkpoint_pause: parking_lot::Mutex<CheckpointPause>,
     /// Whether writes wait for a checkpoint that frees disk space.

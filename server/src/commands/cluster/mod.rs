@@ -9,6 +9,8 @@ pub mod exec;
 pub mod moves;
 /// Subcommands that only read.
 pub mod show;
+/// CLUSTER SLOT-STATS.
+mod slot_stats;
 #[cfg(test)]
 mod tests;
 
@@ -43,6 +45,7 @@ pub fn cluster(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             let written_lsn = context.node.store.log().positions().written_lsn();
             show::shards(&view, reply, written_lsn, &config);
         }
+        (b"slot-stats", _) => slot_stats::slot_stats(context, &view)?,
         (b"myid", []) => reply.bulk(view.routes.me.to_string().as_bytes()),
         (b"myshardid", []) => reply.bulk(show::my_shard(&view).as_bytes()),
         (b"keyslot", [key]) => reply.integer(i64::from(holdfast_ids::SlotId::of_key(key).number())),
@@ -92,6 +95,7 @@ pub fn cluster(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
                 "SET-CONFIG-EPOCH <epoch>",
                 "SETSLOT <slot> (IMPORTING <node-id>|MIGRATING <node-id>|STABLE|NODE <node-id>)",
                 "SHARDS",
+                "SLOT-STATS (SLOTSRANGE <start slot> <end slot>|ORDERBY <metric> [LIMIT <count>] [ASC|DESC])",
                 "SLOTS",
             ],
         ),

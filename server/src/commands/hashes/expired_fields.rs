@@ -22,8 +22,7 @@ pub fn delete_some_expired_fields(data: &mut LockedSlots<'_>, key: &[u8]) {
     let Some(ValueRef::Hash(hash)) = data.keyspace(key).peek(key, now_ms) else { return };
     let fields: Vec<Vec<u8>> = hash.expired_fields(now_ms).take(AT_ONCE_MAX).map(<[u8]>::to_vec).collect();
     if !fields.is_empty() {
-        let fields = fields.into_iter().map(Into::into).collect();
-        data.mutate(&Mutation::FieldsExpired { key: key.into(), fields });
+        data.expire_fields(key, fields.iter().map(Vec::as_slice));
     }
 }
 
@@ -49,6 +48,5 @@ pub fn delete_expired_of<'f>(data: &mut LockedSlots<'_>, key: &[u8], fields: imp
 
 /// Deletes fields, because they have expired.
 pub fn expire_now(data: &mut LockedSlots<'_>, key: &[u8], fields: &[&[u8]]) {
-    let fields = fields.iter().map(|&field| field.into()).collect();
-    data.mutate(&Mutation::FieldsExpired { key: key.into(), fields });
+    data.expire_fields(key, fields.iter().copied());
 }

@@ -65,44 +65,20 @@ const OBJECT_HELP: &[&str] = &[
     "    <key>.",
 ];
 
-/// MEMORY USAGE key [SAMPLES count], MEMORY DOCTOR, MEMORY HELP
-pub fn memory(context: &mut DataContext<'_, '_>) -> CommandResult {
+/// MEMORY USAGE key [SAMPLES count]
+pub fn memory_usage(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
-        (b"usage", [key, ..]) => {
-            let mut options = OptionReader::after(arguments, 3);
-            while options.next_word().is_some() {
-                if !options.is("SAMPLES") || options.integer()? < 0 {
-                    return Err(CommandError::Syntax);
-                }
-            }
-            crate::commands::context::whole(data.peek(key))?;
-            match data.keyspace(key).memory_usage(key, data.now_ms()) {
-                Some(bytes) => reply.count(bytes),
-                None => reply.null(),
-            }
-            Ok(())
+    let key = arguments[2];
+    let mut options = OptionReader::after(arguments, 3);
+    while options.next_word().is_some() {
+        if !options.is("SAMPLES") || options.integer()? < 0 {
+            return Err(CommandError::Syntax);
         }
-        (b"help", []) => {
-            help::reply(reply, "MEMORY", MEMORY_HELP);
-            Ok(())
-        }
-        (b"doctor", []) => {
-            reply.verbatim(b"txt", MEMORY_DOCTOR);
-            Ok(())
-        }
-        _ => Err(CommandError::unknown_subcommand(arguments)),
     }
+    crate::commands::context::whole(data.peek(key))?;
+    match data.keyspace(key).memory_usage(key, data.now_ms()) {
+        Some(bytes) => reply.count(bytes),
+        None => reply.null(),
+    }
+    Ok(())
 }
-
-const MEMORY_DOCTOR: &[u8] =
-    b"Memory is allocated by mimalloc, which is not examined here. INFO memory has the totals, \
-    MEMORY USAGE a key's share.\n";
-
-const MEMORY_HELP: &[&str] = &[
-    "DOCTOR",
-    "    Return memory problems reports.",
-    "USAGE <key> [SAMPLES <count>]",
-    "    Return memory in bytes used by <key> and its value. Nested values are",
-    "    sampled up to <count> times (default: 5, 0 means sample all).",
-];

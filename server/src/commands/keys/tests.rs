@@ -326,13 +326,10 @@ fn scans_in_a_transaction_see_its_earlier_commands() {
 #[test]
 fn help_is_given_line_by_line() {
     let mut tester = CommandTester::new(Protocol::Resp3);
-    for (command, first) in [("OBJECT HELP", "ENCODING <key>"), ("MEMORY HELP", "DOCTOR")] {
-        let mut reply = tester.run(command);
-        let lines = reply.elements().expect("an array");
-        assert_eq!(lines[1], Reply::Simple(first.to_owned()));
-        assert_eq!(lines.last(), Some(&Reply::Simple("    Print this help.".to_owned())));
-    }
-    assert!(matches!(tester.run("MEMORY DOCTOR"), Reply::Verbatim(text) if text.starts_with("txt:")));
+    let mut reply = tester.run("OBJECT HELP");
+    let lines = reply.elements().expect("an array");
+    assert_eq!(lines[1], Reply::Simple("ENCODING <key>".to_owned()));
+    assert_eq!(lines.last(), Some(&Reply::Simple("    Print this help.".to_owned())));
     tester.run("RPUSH l a b c");
     let Reply::Integer(bytes) = tester.run("MEMORY USAGE l SAMPLES 0") else { panic!("a number of bytes") };
     assert!((1..1000).contains(&bytes), "{bytes}");

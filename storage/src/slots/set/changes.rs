@@ -1,6 +1,7 @@
 //! How a command changes its slots: each mutation is applied at once, and all are logged together at the end.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 
@@ -33,6 +34,13 @@ impl LockedSlots<'_> {
     pub fn mutate_in(&mut self, id: SlotId, mutation: &Mutation<'_>) -> Applied {
         let position = self.position(id).expect("a command touches only the slots it holds");
         self.mutate_at(position, mutation)
+    }
+
+    /// Deletes fields of a hash because they have expired, and counts them.
+    pub fn expire_fields<'f>(&mut self, key: &'f [u8], fields: impl Iterator<Item = &'f [u8]>) {
+        let fields = fields.map(Into::into).collect();
+        let applied = self.mutate(&Mutation::FieldsExpired { key: key.into(), fields });
+        self.slots.expired_fields.fetch_add(applied.changed as u64, Ordering::Relaxed);
     }
 
     /// Removes all keys of the selected database from a held slot.

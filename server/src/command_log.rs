@@ -1,4 +1,5 @@
-//! SLOWLOG: the commands that took longest, with their arguments shortened as in Redis.
+//! SLOWLOG and COMMANDLOG: the newest commands that took long, had a large request, or had a large reply.
+//! Their arguments are shortened as in Redis.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,6 +8,8 @@ use parking_lot::Mutex;
 
 use crate::clients::ClientInfo;
 use crate::command_table::{CommandId, Flag};
+use crate::config::Config;
+use crate::cost::Cost;
 use crate::resp::Arguments;
 use crate::{platform, secrets};
 
@@ -15,15 +18,15 @@ const ARGUMENTS_MAX: usize = 32;
 /// Bytes kept of an argument (Redis: SLOWLOG_ENTRY_MAX_STRING).
 const ARGUMENT_BYTES_MAX: usize = 128;
 
-/// One slow command.
+/// One command in a log.
 #[derive(Clone, Debug)]
-pub struct SlowCommand {
-    /// Ascending, never reused.
+pub struct LoggedCommand {
+    /// Ascending within its log, never reused.
     pub id: u64,
     /// When it ran, wall clock, seconds.
     pub at_seconds: u64,
-    /// How long it took.
-    pub microseconds: u64,
+    /// Why it was logged: microseconds for a slow command, else bytes.
+    pub amount: u64,
     /// Its arguments, shortened.
     pub arguments: Vec<Vec<u8>>,
     /// The client's address.
@@ -32,57 +35,82 @@ pub struct SlowCommand {
     pub client_name: Vec<u8>,
 }
 
-/// The newest slow commands of a node.
-pub struct Slowlog {
-    /// `slowlog-log-slower-than`, nanoseconds; the highest number: off.
-    threshold_ns: AtomicU64,
-    /// `slowlog-max-len`.
-    length_max: AtomicU64,
-    next_id: AtomicU64,
-    entries: Mutex<VecDeque<SlowCommand>>,
+/// The three logs of a node.
+#[derive(Default)]
+pub struct CommandLogs {
+    /// Commands that took long. Its threshold is in nanoseconds.
+    pub slow: CommandLog,
+    /// Commands with a large request.
+    pub large_request: CommandLog,
+    /// Commands with a large reply.
+    pub large_reply: CommandLog,
 }
 
-impl Slowlog {
-    /// An empty slow log. It takes commands that take at least `threshold_us` microseconds, or none if that
-    /// is negative.
-    pub fn new(threshold_us: i64, length_max: u64) -> Self {
-        Self {
-            threshold_ns: AtomicU64::new(in_nanoseconds(threshold_us)),
-            length_max: AtomicU64::new(length_max),
-            next_id: AtomicU64::new(0),
-            entries: Mutex::default(),
-        }
-    }
-
+impl CommandLogs {
     /// Applies the configuration.
-    pub fn configure(&self, threshold_us: i64, length_max: u64) {
-        self.threshold_ns.store(in_nanoseconds(threshold_us), Ordering::Relaxed);
-        self.length_max.store(length_max, Ordering::Relaxed);
+    pub fn configure(&self, config: &Config) {
+        self.slow.configure(config.slowlog_log_slower_than.saturating_mul(1000), config.slowlog_max_len);
+        self.large_request
+            .configure(config.commandlog_request_larger_than, config.commandlog_large_request_max_len);
+        self.large_reply
+            .configure(config.commandlog_reply_larger_than, config.commandlog_large_reply_max_len);
     }
 
-    /// Enters a command that took this long, if it is slow enough.
+    /// Enters a command in each log whose threshold it reaches.
     #[inline]
-    pub fn add_if_slow(
-        &self,
-        nanoseconds: u64,
-        id: CommandId,
-        arguments: Arguments<'_>,
-        client: &ClientInfo,
-    ) {
-        if nanoseconds >= self.threshold_ns.load(Ordering::Relaxed) {
-            self.add(nanoseconds, id, arguments, client);
+    pub fn note(&self, id: CommandId, cost: &Cost<'_>, client: &ClientInfo) {
+        if self.slow.takes(cost.nanoseconds)
+            || self.large_reply.takes(cost.reply_bytes)
+            || self.large_request.takes(cost.request_bytes_max())
+        {
+            self.add(id, cost, client);
         }
     }
 
     #[cold]
-    fn add(&self, nanoseconds: u64, id: CommandId, arguments: Arguments<'_>, client: &ClientInfo) {
+    fn add(&self, id: CommandId, cost: &Cost<'_>, client: &ClientInfo) {
         if id.spec().has(Flag::SkipSlowlog) {
             return;
         }
-        let entry = SlowCommand {
+        if self.slow.takes(cost.nanoseconds) {
+            self.slow.add(cost.nanoseconds / 1000, cost.words, client);
+        }
+        for (log, bytes) in
+            [(&self.large_request, cost.request_bytes()), (&self.large_reply, cost.reply_bytes)]
+        {
+            if log.takes(bytes) {
+                log.add(bytes, cost.words, client);
+            }
+        }
+    }
+}
+
+/// The newest commands that have reached one threshold.
+#[derive(Default)]
+pub struct CommandLog {
+    /// The highest number stands for a negative threshold, which no command reaches.
+    threshold: AtomicU64,
+    length_max: AtomicU64,
+    next_id: AtomicU64,
+    entries: Mutex<VecDeque<LoggedCommand>>,
+}
+
+impl CommandLog {
+    fn configure(&self, threshold: i64, length_max: u64) {
+        self.threshold.store(u64::try_from(threshold).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.length_max.store(length_max, Ordering::Relaxed);
+    }
+
+    #[inline]
+    fn takes(&self, amount: u64) -> bool {
+        amount >= self.threshold.load(Ordering::Relaxed)
+    }
+
+    fn add(&self, amount: u64, arguments: Arguments<'_>, client: &ClientInfo) {
+        let entry = LoggedCommand {
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             at_seconds: platform::wall_clock_ms() / 1000,
-            microseconds: nanoseconds / 1000,
+            amount,
             arguments: shorten(arguments),
             client_address: client.address.to_string(),
             client_name: client.name.lock().iter().copied().take(ARGUMENT_BYTES_MAX).collect(),
@@ -92,31 +120,25 @@ impl Slowlog {
         entries.truncate(self.length_max.load(Ordering::Relaxed) as usize);
     }
 
-    /// SLOWLOG GET: the newest commands, newest first.
-    pub fn newest(&self, count: usize) -> Vec<SlowCommand> {
+    /// The newest commands, newest first.
+    pub fn newest(&self, count: usize) -> Vec<LoggedCommand> {
         self.entries.lock().iter().take(count).cloned().collect()
     }
 
-    /// SLOWLOG LEN: how many commands there are.
+    /// How many commands there are.
     pub fn len(&self) -> usize {
         self.entries.lock().len()
     }
 
-    /// Whether there are no slow commands.
+    /// Whether there are no commands.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// SLOWLOG RESET: removes all commands.
+    /// Removes all commands.
     pub fn reset(&self) {
         self.entries.lock().clear();
     }
-}
-
-/// The threshold in nanoseconds. No command takes as long as the highest number, which stands for a negative
-/// threshold.
-fn in_nanoseconds(threshold_us: i64) -> u64 {
-    u64::try_from(threshold_us).map_or(u64::MAX, |threshold_us| threshold_us.saturating_mul(1000))
 }
 
 /// A request without its passwords, and shortened if it is long.
@@ -151,9 +173,14 @@ mod tests {
     fn commands_are_entered_from_the_threshold_on_and_none_when_it_is_negative() {
         let client = Clients::default().unlisted();
         let entered = |threshold_us, nanoseconds| {
-            let slowlog = Slowlog::new(threshold_us, 9);
-            slowlog.add_if_slow(nanoseconds, CommandId::Get, &[b"get", b"key"], &client);
-            slowlog.len()
+            let logs = CommandLogs::default();
+            logs.configure(&Config { slowlog_log_slower_than: threshold_us, ..Config::default() });
+            logs.note(
+                CommandId::Get,
+                &Cost { words: &[b"get", b"key"], nanoseconds, reply_bytes: 0 },
+                &client,
+            );
+            logs.slow.len()
         };
         assert_eq!((entered(10, 9_999), entered(10, 10_000), entered(0, 0)), (0, 1, 1));
         assert_eq!(entered(-1, 1 << 60), 0);

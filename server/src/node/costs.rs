@@ -1,0 +1,43 @@
+//! Gives the cost of each command to the command log, the statistics of slots, and HOTKEYS.
+
+use holdfast_ids::SlotId;
+use smallvec::SmallVec;
+
+use super::Node;
+use crate::clients::ClientInfo;
+use crate::command_table::keys::key_indexes_with_spec;
+use crate::command_table::{CommandId, Flag};
+use crate::cost::Cost;
+use crate::platform;
+
+impl Node {
+    pub(super) fn configure_costs(&self) {
+        let config = self.config.snapshot();
+        self.command_logs.configure(&config);
+        self.slot_costs.switch(config.cluster_slot_stats_enabled && self.cluster.is_some());
+    }
+
+    /// Notes a command that has ended. Call it once for each; a command that blocks ends when it is served.
+    #[inline]
+    pub fn note_cost(&self, id: CommandId, cost: &Cost<'_>, client: &ClientInfo) {
+        self.command_logs.note(id, cost, client);
+        if self.slot_costs.is_on() || self.hot_keys.is_on() {
+            self.charge_keys(id, cost);
+        }
+    }
+
+    #[cold]
+    fn charge_keys(&self, id: CommandId, cost: &Cost<'_>) {
+        let spec = id.spec_for(cost.words);
+        let keys: SmallVec<[&[u8]; 8]> =
+            key_indexes_with_spec(spec, cost.words).map(|index| cost.words[index]).collect();
+        let Some(first) = keys.first() else { return };
+        if self.slot_costs.is_on() {
+            self.slot_costs.count(SlotId::of_key(first), cost);
+        }
+        // A shard channel has a slot, but is no key.
+        if self.hot_keys.is_on() && !spec.has(Flag::Pubsub) {
+            self.hot_keys.count(&keys, cost, platform::monotonic_ms());
+        }
+    }
+}
