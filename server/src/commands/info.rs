@@ -173,7 +173,7 @@ fn memory(node: &Node, text: &mut String) {
         "used_memory_dataset": memory.dataset,
         "used_memory_dataset_perc": format_args!("{:.2}%", memory.dataset_percent()),
         "allocator_allocated": memory.used,
-        "allocator_active": memory.allocator_active,
+        "allocator_active": memory.allocator_resident,
         "allocator_resident": memory.allocator_resident,
         "total_system_memory": machine,
         "total_system_memory_human": human(machine),
@@ -197,7 +197,6 @@ fn memory(node: &Node, text: &mut String) {
     );
     for (name, excess) in [
         ("allocator_frag", memory.allocator_fragmentation()),
-        ("allocator_rss", memory.allocator_rss()),
         ("rss_overhead", memory.rss_overhead()),
         ("mem_fragmentation", memory.fragmentation()),
     ] {

@@ -48,9 +48,9 @@ pub struct MemoryFigures {
     pub scripts: u64,
     /// Texts of libraries.
     pub functions: u64,
-    /// What the allocator has taken from the system.
-    pub allocator_active: u64,
-    /// The part of `resident` that no file backs. Nearly all of it is the allocator's.
+    /// The part of `resident` that no file backs. Nearly all of it is the allocator's. It stands for
+    /// `allocator_active`, too, as in Redis without jemalloc: mimalloc's own count does not fall when it
+    /// returns memory.
     pub allocator_resident: u64,
     /// All of the process that is in RAM.
     pub resident: u64,
@@ -88,7 +88,6 @@ impl MemoryFigures {
             links: links.map(|link| link.send_buffer_bytes as u64).sum(),
             scripts: node.scripts.size().1 as u64,
             functions: node.libraries.now().libraries.values().map(|library| library.code.len() as u64).sum(),
-            allocator_active: heap::committed_bytes(),
             allocator_resident: resident.anonymous_bytes,
             resident: resident.bytes,
         }
@@ -109,14 +108,9 @@ impl MemoryFigures {
         100.0 * Excess::of(self.dataset, self.used - self.startup).ratio
     }
 
-    /// What the allocator has taken, beside `used`.
+    /// What the allocator has in RAM, beside `used`.
     pub fn allocator_fragmentation(&self) -> Excess {
-        Excess::of(self.allocator_active, self.used)
-    }
-
-    /// What the allocator has in RAM, beside what it has taken.
-    pub fn allocator_rss(&self) -> Excess {
-        Excess::of(self.allocator_resident, self.allocator_active)
+        Excess::of(self.allocator_resident, self.used)
     }
 
     /// What the process has in RAM, beside the allocator's part of that.
@@ -174,14 +168,13 @@ fn write_stats(reply: &mut ReplyWriter<'_>, node: &Node) {
         ("keys.bytes-per-key", memory.dataset.checked_div(keys).unwrap_or(0)),
         ("dataset.bytes", memory.dataset),
         ("allocator.allocated", memory.used),
-        ("allocator.active", memory.allocator_active),
+        ("allocator.active", memory.allocator_resident),
         ("allocator.resident", memory.allocator_resident),
     ];
     let percentages =
         [("dataset.percentage", memory.dataset_percent()), ("peak.percentage", memory.peak_percent())];
     let excesses = [
         ("allocator-fragmentation.ratio", "allocator-fragmentation.bytes", memory.allocator_fragmentation()),
-        ("allocator-rss.ratio", "allocator-rss.bytes", memory.allocator_rss()),
         ("rss-overhead.ratio", "rss-overhead.bytes", memory.rss_overhead()),
         ("fragmentation", "fragmentation.bytes", memory.fragmentation()),
     ];

@@ -1,8 +1,7 @@
-//! What mimalloc holds, and how it returns free memory to the system (INFO memory, MEMORY).
+//! What mimalloc holds, and how it returns free memory to the system (MEMORY MALLOC-STATS, PURGE).
 #![expect(unsafe_code, reason = "mimalloc has these functions only in C")]
 
 use std::ffi::{CStr, c_char, c_void};
-use std::ptr::null_mut;
 
 // Links the library. The crate declares the functions below only with a further dependency.
 use libmimalloc_sys as _;
@@ -10,24 +9,6 @@ use libmimalloc_sys as _;
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
     fn mi_stats_print_out(out: unsafe extern "C" fn(*const c_char, *mut c_void), argument: *mut c_void);
-    fn mi_process_info(
-        elapsed_ms: *mut usize,
-        user_ms: *mut usize,
-        system_ms: *mut usize,
-        resident: *mut usize,
-        peak_resident: *mut usize,
-        committed: *mut usize,
-        peak_committed: *mut usize,
-        page_faults: *mut usize,
-    );
-}
-
-/// Bytes that the allocator has taken from the system and not returned, whether they are in use or free.
-pub fn committed_bytes() -> u64 {
-    let (mut committed, none) = (0, null_mut());
-    // SAFETY: the function writes one number through each pointer that is not null.
-    unsafe { mi_process_info(none, none, none, none, none, &raw mut committed, none, none) };
-    committed as u64
 }
 
 /// Returns free memory to the system now instead of after the allocator's delay. Free blocks in pages that
@@ -59,14 +40,18 @@ mod tests {
     fn a_purge_returns_freed_memory_to_the_system() {
         const BYTES: usize = 64 << 20;
         // SAFETY: the block has this size, and is freed once.
-        let held = unsafe {
+        let block = unsafe {
             let block = libmimalloc_sys::mi_malloc(BYTES);
             block.write_bytes(1, BYTES);
-            let held = committed_bytes();
             libmimalloc_sys::mi_free(block);
-            held
+            block
+        };
+        let is_in_ram = || {
+            let (page, mut state) = (block.map_addr(|address| (address + BYTES / 2) & !0xffff), 0);
+            // SAFETY: the call reads no memory, and writes one byte for the one page.
+            unsafe { libc::mincore(page, 1, &raw mut state) == 0 && state & 1 == 1 }
         };
         purge();
-        assert!(committed_bytes() + BYTES as u64 / 2 < held, "{} of {held}", committed_bytes());
+        assert!(!is_in_ram());
     }
 }
