@@ -255,9 +255,9 @@ proptest! {
         prop_assert_eq!((live.volatile_len(), live.memory), (volatile, memory));
         let mut due = Vec::new();
         live.collect_expired_fields(50, usize::MAX, &mut due);
-        let count = |due: &crate::keyspace::ExpiredFields| match due.deletion() {
-            Mutation::FieldsExpired { fields, .. } => fields.len(),
-            _ => 0,
+        let count = |due: &crate::keyspace::ExpiredFields| match due {
+            crate::keyspace::ExpiredFields::Hash { fields, .. } => fields.len(),
+            crate::keyspace::ExpiredFields::Stream { .. } => 0,
         };
         prop_assert_eq!(due.iter().map(count).sum::<usize>(), fields);
     }

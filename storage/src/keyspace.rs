@@ -1,7 +1,7 @@
 //! The keys of one slot in one database: lookup, expiry, memory. Only `apply` changes them.
 
 use crate::deferred_free::{DEFER_BYTES_MIN, free_later, free_slot_later};
-use crate::mutation::{Expiry, Mutation};
+use crate::mutation::Expiry;
 use crate::types::entry::{Entry, HeaderValue};
 use crate::types::expiries::move_expiry;
 use crate::types::key_hash::hash_of;
@@ -42,21 +42,6 @@ pub enum ExpiredFields {
         /// Their number.
         count: u64,
     },
-}
-
-impl ExpiredFields {
-    /// The mutation that deletes them.
-    pub fn deletion(&self) -> Mutation<'_> {
-        match self {
-            Self::Hash { key, fields } => {
-                let fields = fields.iter().map(|field| (&**field).into()).collect();
-                Mutation::FieldsExpired { key: (&**key).into(), fields }
-            }
-            Self::Stream { key, count } => {
-                Mutation::IdempotencyExpired { key: (&**key).into(), count: *count }
-            }
-        }
-    }
 }
 
 fn is_live(entry: &Entry, now_ms: u64) -> bool {
@@ -185,6 +170,21 @@ impl Keyspace {
     pub fn memory_bytes(&self) -> usize {
         let of_fields = self.field_expiries.as_ref().map_or(0, |expiries| expiries.memory_bytes());
         self.memory + self.keys.memory_bytes() + self.expiries.memory_bytes() + of_fields
+    }
+
+    /// The part of [`Self::memory_bytes`] that the table of keys takes.
+    pub(crate) fn table_bytes(&self) -> usize {
+        self.keys.memory_bytes()
+    }
+
+    /// The part of [`Self::memory_bytes`] that the index of keys that expire takes.
+    pub(crate) fn expiries_bytes(&self) -> usize {
+        self.expiries.memory_bytes()
+    }
+
+    /// The expiry time of the key that expires after `rank` others.
+    pub(crate) fn expiry_ms_at(&self, rank: usize) -> Option<u64> {
+        self.expiries.get(rank).map(|(at_ms, _)| at_ms)
     }
 
     /// The earliest expiry time of all keys, in milliseconds since 1970; `None` when no key expires.

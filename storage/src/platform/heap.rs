@@ -1,0 +1,57 @@
+//! What mimalloc holds, and how it returns free memory to the system (MEMORY MALLOC-STATS, PURGE).
+#![expect(unsafe_code, reason = "mimalloc has these functions only in C")]
+
+use std::ffi::{CStr, c_char, c_void};
+
+// Links the library. The crate declares the functions below only with a further dependency.
+use libmimalloc_sys as _;
+
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
+    fn mi_stats_print_out(out: unsafe extern "C" fn(*const c_char, *mut c_void), argument: *mut c_void);
+}
+
+/// Returns free memory to the system now instead of after the allocator's delay. Free blocks in pages that
+/// another thread allocates from stay with that thread.
+pub fn purge() {
+    mi_collect(true);
+}
+
+/// The allocator's own report.
+pub fn report() -> String {
+    /// Memory is not allocated while the allocator reports, because it may hold its locks then.
+    unsafe extern "C" fn add(part: *const c_char, text: *mut c_void) {
+        // SAFETY: mimalloc passes a C string, and the pointer to `text` that it was given below.
+        let (part, text) = unsafe { (CStr::from_ptr(part).to_bytes(), &mut *text.cast::<Vec<u8>>()) };
+        text.extend_from_slice(&part[..part.len().min(text.capacity() - text.len())]);
+    }
+    const BYTES_MAX: usize = 64 << 10;
+    let mut text = Vec::<u8>::with_capacity(BYTES_MAX);
+    // SAFETY: `add` is called only before the function returns, and only on this thread.
+    unsafe { mi_stats_print_out(add, (&raw mut text).cast()) };
+    String::from_utf8_lossy(&text).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_purge_returns_freed_memory_to_the_system() {
+        const BYTES: usize = 64 << 20;
+        // SAFETY: the block has this size, and is freed once.
+        let block = unsafe {
+            let block = libmimalloc_sys::mi_malloc(BYTES);
+            block.write_bytes(1, BYTES);
+            libmimalloc_sys::mi_free(block);
+            block
+        };
+        let is_in_ram = || {
+            let (page, mut state) = (block.map_addr(|address| (address + BYTES / 2) & !0xffff), 0);
+            // SAFETY: the call reads no memory, and writes one byte for the one page.
+            unsafe { libc::mincore(page, 1, &raw mut state) == 0 && state & 1 == 1 }
+        };
+        purge();
+        assert!(!is_in_ram());
+    }
+}
