@@ -28,6 +28,7 @@ fn filter(level: LogLevel) -> Targets {
         LogLevel::Debug => (LevelFilter::DEBUG, LevelFilter::INFO),
         LogLevel::Verbose | LogLevel::Notice => (LevelFilter::INFO, LevelFilter::OFF),
         LogLevel::Warning => (LevelFilter::WARN, LevelFilter::OFF),
+        LogLevel::Nothing => (LevelFilter::OFF, LevelFilter::OFF),
     };
     Targets::new().with_default(own).with_target("openraft", raft)
 }

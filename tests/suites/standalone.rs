@@ -24,6 +24,22 @@ fn info(client: &mut Client, field: &str) -> String {
     found.unwrap_or_else(|| panic!("INFO has no {field}:\n{text}"))
 }
 
+#[test]
+fn the_limits_of_small_sets_can_be_configured() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(BINARY, directory.path(), &["--set-max-listpack-entries", "2"]);
+    let mut client = node.client();
+    assert!(client.call(&["CONFIG", "SET", "set-max-listpack-value", "3"]).is_ok());
+    for (words, encoding) in [
+        (&["SADD", "small", "a", "b"][..], "listpack"),
+        (&["SADD", "many", "a", "b", "c"], "hashtable"),
+        (&["SADD", "long", "abcd"], "hashtable"),
+    ] {
+        client.call(words);
+        assert_eq!(client.call(&["OBJECT", "ENCODING", words[1]]).text(), encoding, "{words:?}");
+    }
+}
+
 fn fill(client: &mut Client) {
     for number in 0..300 {
         assert!(client.call(&["SET", &format!("s:{number}"), &format!("value {number}")]).is_ok());

@@ -1,5 +1,5 @@
-//! The table of all directives that holdfast or Redis 7 knows: what each may hold, its default, whether it
-//! can change while the server runs, and whether holdfast needs it.
+//! The table of all directives that holdfast, Redis 8 or Valkey 9 knows: what each may hold, its default,
+//! whether it can change while the server runs, and whether holdfast needs it.
 
 use holdfast_ids::DATABASE_COUNT_MAX;
 
@@ -132,10 +132,36 @@ const BUS_ENCRYPTED: &str =
     "what nodes say to each other is always encrypted; they prove cluster-secret, not certificates";
 const CIPHERS: &str = "all ciphers that are spoken are safe";
 const ACL: &str = "ACL users are not supported yet; use requirepass";
+/// Why a `user` line is refused.
+pub const DEFAULT_USER: &str = "ACL users are not supported yet; only `user default` with all rights is \
+    accepted, without a password or with that of requirepass";
 const EVICTION: &str = "eviction samples five keys and needs no tuning";
 const MODULES: &str = "there are no modules";
 const SYSTEMD: &str = "systemd places and restarts the process; it is notified when NOTIFY_SOCKET is set";
 const THREADS: &str = "systemd (CPUAffinity=) or taskset places the process";
+const TCP: &str = "clients connect by TCP";
+const ONE_ADDRESS: &str =
+    "clients and nodes are told the same address: cluster-announce-ip, -port and -hostname";
+const ACCEPTS: &str = "connections are accepted as they come";
+const ARRAYS: &str = "there are no arrays";
+const MOVES: &str = "slots move in holdfast's own way, which needs no tuning";
+const PREFETCH: &str = "the keys of up to 16 requests are prefetched";
+const SLOWLOG_ENTRY: &str = "an entry has at most 32 arguments of 128 bytes";
+
+/// Values of Valkey or Redis that holdfast lacks: the directive, the value, and what is used instead.
+const STAND_INS: [[&str; 3]; 4] = [
+    ["log-format", "legacy", "text"],
+    ["log-format", "logfmt", "text"],
+    ["maxmemory-policy", "allkeys-lrm", "allkeys-lru"],
+    ["maxmemory-policy", "volatile-lrm", "volatile-lru"],
+];
+
+/// The value that is used instead of the one in this line, if holdfast lacks that.
+pub fn stand_in(line: &[String]) -> Option<&'static str> {
+    let [name, value] = line else { return None };
+    let fits = |row: &&[&str; 3]| name.eq_ignore_ascii_case(row[0]) && value.eq_ignore_ascii_case(row[1]);
+    STAND_INS.iter().find(fits).map(|row| row[2])
+}
 
 /// Every directive, in the order of a configuration file.
 pub static DIRECTIVES: &[Directive] = &[
@@ -155,8 +181,17 @@ pub static DIRECTIVES: &[Directive] = &[
         "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60",
     ),
     row("maxmemory-clients", ValueKind::MemoryOrPercent, "0"),
-    text("unixsocket", "").unsupported("clients connect by TCP"),
-    text("unixsocketperm", "0").unsupported("clients connect by TCP"),
+    text("unixsocket", "").unsupported(TCP),
+    text("unixsocketperm", "0").unsupported(TCP),
+    text("unixsocketgroup", "").unsupported(TCP),
+    count("rdma-port", "0").unsupported(TCP),
+    row("rdma-bind", ValueKind::Words, "").fixed().not_needed(TCP),
+    memory("rdma-rx-size", "1048576").not_needed(TCP),
+    integer("rdma-completion-vector", -1, 1024, "-1").not_needed(TCP),
+    flag("mptcp", "no").fixed().not_needed("connections use plain TCP"),
+    flag("repl-mptcp", "no").fixed().not_needed("connections use plain TCP"),
+    count("max-new-connections-per-cycle", "10").not_needed(ACCEPTS),
+    count("max-new-tls-connections-per-cycle", "1").not_needed(ACCEPTS),
     row("bind-source-addr", ValueKind::IpAddress, ""),
     integer("socket-mark-id", 0, u32::MAX as i64, "0").unsupported("connections are not marked"),
     row("tls-port", ValueKind::PortOrDistance, "0").fixed(),
@@ -174,6 +209,9 @@ pub static DIRECTIVES: &[Directive] = &[
     text("tls-ca-cert-file", "").fixed(),
     text("tls-ca-cert-dir", "").fixed(),
     row("tls-auth-clients", ValueKind::OneOf(TlsAuthClients::NAMES), "yes").fixed(),
+    row("tls-auth-clients-user", ValueKind::OneOf(&["CN", "URI", "off"]), "off").unsupported(ACL),
+    count("tls-auto-reload-interval", "0")
+        .not_needed("TLS files are read again within half a minute after they change"),
     row("tls-protocols", ValueKind::Words, "").fixed(),
     text("tls-ciphers", "").unsupported(CIPHERS),
     text("tls-ciphersuites", "").unsupported(CIPHERS),
@@ -192,6 +230,10 @@ pub static DIRECTIVES: &[Directive] = &[
     row("loglevel", ValueKind::OneOf(LogLevel::NAMES), "notice"),
     text("logfile", "").fixed(),
     row("log-format", ValueKind::OneOf(LogFormat::NAMES), "text").fixed(),
+    row("log-timestamp-format", ValueKind::OneOf(&["legacy", "iso8601", "milliseconds"]), "legacy")
+        .not_needed("the log has one format of times"),
+    flag("hide-user-data-from-log", "no")
+        .not_needed("the log may name keys, and has administrative commands, without their passwords"),
     flag("syslog-enabled", "no")
         .unsupported("log to standard output, which systemd's journal takes, or to a logfile"),
     text("syslog-ident", "redis").fixed().not_needed("there is no syslog output"),
@@ -202,15 +244,21 @@ pub static DIRECTIVES: &[Directive] = &[
     flag("set-proc-title", "yes").fixed().not_needed("the command line says what runs"),
     text("proc-title-template", "{title} {listen-addr} {server-mode}")
         .not_needed("the command line says what runs"),
+    text("locale-collate", "").not_needed("texts are ordered by their bytes"),
+    flag("extended-redis-compatibility", "no").not_needed("holdfast always answers as Redis does"),
+    text("availability-zone", "").not_needed("clients are not told a zone; cluster-zone spreads the voters"),
+    flag("import-mode", "no").unsupported("a master always expires and evicts keys"),
     integer("databases", 1, DATABASE_COUNT_MAX as i64, "16").fixed(),
     integer("cluster-databases", 1, DATABASE_COUNT_MAX as i64, "1").fixed(),
     integer("io-threads", 0, 512, "0").fixed(),
     flag("io-uring", "yes").fixed(),
     flag("io-threads-do-reads", "no").fixed().not_needed("every worker reads, runs and writes"),
-    text("server_cpulist", "").fixed().not_needed(THREADS),
-    text("bio_cpulist", "").fixed().not_needed(THREADS),
-    text("aof_rewrite_cpulist", "").fixed().not_needed(THREADS),
-    text("bgsave_cpulist", "").fixed().not_needed(THREADS),
+    count("prefetch-batch-max-size", "16").not_needed(PREFETCH),
+    count("lookahead", "16").not_needed(PREFETCH),
+    text("server_cpulist", "").alias("server-cpulist").fixed().not_needed(THREADS),
+    text("bio_cpulist", "").alias("bio-cpulist").fixed().not_needed(THREADS),
+    text("aof_rewrite_cpulist", "").alias("aof-rewrite-cpulist").fixed().not_needed(THREADS),
+    text("bgsave_cpulist", "").alias("bgsave-cpulist").fixed().not_needed(THREADS),
     row("oom-score-adj", ValueKind::OneOf(&["no", "yes", "relative", "absolute"]), "no")
         .not_needed("systemd's OOMScoreAdjust= sets it"),
     row("oom-score-adj-values", ValueKind::Words, "0 200 800")
@@ -226,10 +274,10 @@ pub static DIRECTIVES: &[Directive] = &[
         .not_needed("SIGINT and SIGTERM hand over, take a checkpoint and stop"),
     // Who may do what.
     text("requirepass", "").secret(),
-    text("masterauth", "").secret(),
-    text("masteruser", "").secret().not_needed(CLUSTER_SECRET),
+    text("masterauth", "").alias("primaryauth").secret(),
+    text("masteruser", "").alias("primaryuser").secret().not_needed(CLUSTER_SECRET),
     text("aclfile", "").unsupported(ACL),
-    row("user", ValueKind::Words, "").unsupported(ACL),
+    row("user", ValueKind::Words, "").secret().unsupported(DEFAULT_USER),
     integer("acllog-max-len", 0, i64::MAX, "128").not_needed(ACL),
     row("acl-pubsub-default", ValueKind::OneOf(&["allchannels", "resetchannels"]), "resetchannels")
         .not_needed(ACL),
@@ -240,6 +288,7 @@ pub static DIRECTIVES: &[Directive] = &[
         .not_needed("where data lies is fixed when the server starts"),
     row("enable-module-command", ValueKind::OneOf(&["no", "yes", "local"]), "no").fixed().not_needed(MODULES),
     row("loadmodule", ValueKind::Words, "").unsupported(MODULES),
+    flag("vset-force-single-threaded-execution", "no").not_needed("there are no vector sets"),
     // Data on disk.
     text("dir", ".").fixed(),
     row("appendfsync", ValueKind::OneOf(AppendFsync::NAMES), "everysec"),
@@ -254,6 +303,7 @@ pub static DIRECTIVES: &[Directive] = &[
     count("auto-aof-rewrite-percentage", "100").not_needed(LOG_INSTEAD),
     memory("auto-aof-rewrite-min-size", "67108864").not_needed(LOG_INSTEAD),
     flag("aof-load-truncated", "yes").not_needed(LOG_INSTEAD),
+    memory("aof-load-corrupt-tail-max-size", "0").not_needed(LOG_INSTEAD),
     flag("aof-use-rdb-preamble", "yes").not_needed(LOG_INSTEAD),
     flag("aof-timestamp-enabled", "no").not_needed(LOG_INSTEAD),
     flag("aof-disable-auto-gc", "no").not_needed(LOG_INSTEAD),
@@ -264,6 +314,7 @@ pub static DIRECTIVES: &[Directive] = &[
     flag("stop-writes-on-bgsave-error", "yes").not_needed("writes stop when they cannot be logged"),
     flag("rdbcompression", "yes").not_needed(LOG_INSTEAD),
     flag("rdbchecksum", "yes").fixed().not_needed(LOG_INSTEAD),
+    row("rdb-version-check", ValueKind::OneOf(&["strict", "relaxed"]), "strict").not_needed(LOG_INSTEAD),
     flag("rdb-del-sync-files", "no").not_needed(LOG_INSTEAD),
     flag("rdb-save-incremental-fsync", "yes").not_needed(LOG_INSTEAD),
     row("sanitize-dump-payload", ValueKind::OneOf(&["no", "yes", "clients"]), "no")
@@ -287,12 +338,19 @@ pub static DIRECTIVES: &[Directive] = &[
     integer("list-max-listpack-size", i32::MIN as i64, i32::MAX as i64, "-2").alias("list-max-ziplist-size"),
     count("list-compress-depth", "0").not_needed(OWN_LAYOUT),
     integer("set-max-intset-entries", 0, i64::MAX, "512"),
+    integer("set-max-listpack-entries", 0, i64::MAX, "128"),
+    row("set-max-listpack-value", ValueKind::Memory { min: 0, max: i64::MAX as u64 }, "64"),
     integer("zset-max-listpack-entries", 0, i64::MAX, "128").alias("zset-max-ziplist-entries"),
     row("zset-max-listpack-value", ValueKind::Memory { min: 0, max: i64::MAX as u64 }, "64")
         .alias("zset-max-ziplist-value"),
     row("hll-sparse-max-bytes", ValueKind::Memory { min: 0, max: i64::MAX as u64 }, "3000"),
     row("stream-node-max-bytes", ValueKind::Memory { min: 0, max: i64::MAX as u64 }, "4096"),
     integer("stream-node-max-entries", 0, i64::MAX, "100"),
+    count("array-slice-size", "4096").not_needed(ARRAYS),
+    count("array-sparse-kmax", "10").not_needed(ARRAYS),
+    count("array-sparse-kmin", "5").not_needed(ARRAYS),
+    text("hash-seed", "").fixed().not_needed(OWN_LAYOUT),
+    flag("key-memory-histograms", "no").not_needed("INFO has no histograms of keys"),
     flag("activerehashing", "yes").not_needed(OWN_LAYOUT),
     flag("activedefrag", "no").not_needed(OWN_LAYOUT),
     memory("active-defrag-ignore-bytes", "104857600").not_needed(OWN_LAYOUT),
@@ -300,6 +358,7 @@ pub static DIRECTIVES: &[Directive] = &[
     integer("active-defrag-threshold-upper", 0, 1000, "100").not_needed(OWN_LAYOUT),
     integer("active-defrag-cycle-min", 1, 99, "1").not_needed(OWN_LAYOUT),
     integer("active-defrag-cycle-max", 1, 99, "25").not_needed(OWN_LAYOUT),
+    count("active-defrag-cycle-us", "500").not_needed(OWN_LAYOUT),
     integer("active-defrag-max-scan-fields", 1, i64::MAX, "1000").not_needed(OWN_LAYOUT),
     flag("jemalloc-bg-thread", "yes").not_needed(OWN_LAYOUT),
     // The cluster.
@@ -310,6 +369,11 @@ pub static DIRECTIVES: &[Directive] = &[
     integer("cluster-announce-bus-port", 0, 65535, "0"),
     integer("cluster-announce-tls-port", 0, 65535, "0"),
     row("cluster-announce-hostname", ValueKind::Host, ""),
+    text("cluster-announce-client-ipv4", "").unsupported(ONE_ADDRESS),
+    text("cluster-announce-client-ipv6", "").unsupported(ONE_ADDRESS),
+    integer("cluster-announce-client-port", 0, 65535, "0").unsupported(ONE_ADDRESS),
+    integer("cluster-announce-client-tls-port", 0, 65535, "0").unsupported(ONE_ADDRESS),
+    text("cluster-announce-human-nodename", "").not_needed("the log names nodes by id and address"),
     row("cluster-preferred-endpoint-type", ValueKind::OneOf(EndpointType::NAMES), "ip"),
     row("cluster-seeds", ValueKind::Hosts, ""),
     text("cluster-secret", "").secret().fixed(),
@@ -332,6 +396,16 @@ pub static DIRECTIVES: &[Directive] = &[
     text("cluster-config-file", "nodes.conf")
         .fixed()
         .not_needed("the cluster's state lies in the data directory"),
+    row("cluster-config-save-behavior", ValueKind::OneOf(&["sync", "best-effort"]), "sync")
+        .not_needed("the cluster's state lies in the data directory"),
+    integer("cluster-blacklist-ttl", 0, i64::MAX, "60")
+        .not_needed("the metadata group forgets a node for all members at once"),
+    count("cluster-manual-failover-timeout", "5000").not_needed("CLUSTER FAILOVER gives up after 5 s"),
+    integer("cluster-compatibility-sample-ratio", 0, 100, "0").not_needed("commands are not sampled"),
+    memory("cluster-slot-migration-handoff-max-lag-bytes", "1048576").not_needed(MOVES),
+    integer("cluster-slot-migration-write-pause-timeout", 0, i64::MAX, "10000").not_needed(MOVES),
+    count("cluster-slot-migration-log-max-len", "1000").not_needed(MOVES),
+    text("slot-migration-max-failover-repl-bytes", "0").not_needed(MOVES),
     memory("cluster-link-sendbuf-limit", "0").not_needed("the bus bounds its buffers itself"),
     flag("cluster-allow-pubsubshard-when-down", "yes")
         .not_needed("requests for shard channels are refused with CLUSTERDOWN while the cluster is down"),
@@ -359,13 +433,19 @@ pub static DIRECTIVES: &[Directive] = &[
     row("propagation-error-behavior", ValueKind::OneOf(&["ignore", "panic", "panic-on-replicas"]), "ignore")
         .not_needed(STREAMED),
     memory("repl-backlog-size", "1048576").not_needed(STREAMED),
+    memory("replica-full-sync-buffer-limit", "0").not_needed(STREAMED),
+    flag("dual-channel-replication-enabled", "no").not_needed(STREAMED),
     integer("repl-backlog-ttl", 0, i64::MAX, "3600").not_needed(STREAMED),
     flag("repl-disable-tcp-nodelay", "no").not_needed(STREAMED),
     flag("repl-diskless-sync", "yes").not_needed(STREAMED),
     count("repl-diskless-sync-delay", "5").not_needed(STREAMED),
     count("repl-diskless-sync-max-replicas", "0").not_needed(STREAMED),
-    row("repl-diskless-load", ValueKind::OneOf(&["disabled", "on-empty-db", "swapdb"]), "disabled")
-        .not_needed(STREAMED),
+    row(
+        "repl-diskless-load",
+        ValueKind::OneOf(&["disabled", "on-empty-db", "swapdb", "flushdb", "flush-before-load"]),
+        "disabled",
+    )
+    .not_needed(STREAMED),
     integer("repl-ping-replica-period", 1, i32::MAX as i64, "10")
         .alias("repl-ping-slave-period")
         .not_needed(STREAMED),
@@ -373,6 +453,8 @@ pub static DIRECTIVES: &[Directive] = &[
     // Seeing what happens.
     integer("slowlog-log-slower-than", -1, i64::MAX, "10000"),
     integer("slowlog-max-len", 0, i64::MAX, "128"),
+    count("slowlog-entry-max-argc", "32").not_needed(SLOWLOG_ENTRY),
+    memory("slowlog-entry-max-string-len", "128").not_needed(SLOWLOG_ENTRY),
     integer("latency-monitor-threshold", 0, i64::MAX, "0"),
     flag("latency-tracking", "yes"),
     row("latency-tracking-info-percentiles", ValueKind::Percentiles, "50 99 99.9"),
@@ -380,6 +462,7 @@ pub static DIRECTIVES: &[Directive] = &[
     integer("tracking-table-max-keys", 0, i64::MAX, "1000000"),
     integer("busy-reply-threshold", 0, i64::MAX, "5000").alias("lua-time-limit"),
     flag("lua-enable-deprecated-api", "no")
+        .alias("lua-enable-insecure-api")
         .fixed()
         .not_needed("scripts never have getfenv, setfenv and newproxy"),
 ];

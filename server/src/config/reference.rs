@@ -58,7 +58,7 @@ const NOTES: &[(&str, &str)] = &[
         "Redis: 512 by default. Larger ones take a table less memory, and longer to look into.",
     ),
     ("loglevel", "`verbose` says what `notice` says."),
-    ("log-format", OWN),
+    ("log-format", "Valkey's `legacy` and `logfmt` are taken as `text`, with a line in the log."),
     (
         "io-threads",
         "Redis: default 1, and one thread runs all commands; here every worker reads, runs and writes.",
@@ -83,7 +83,10 @@ const NOTES: &[(&str, &str)] = &[
         "scrub-rate",
         "holdfast's own. Bytes per second of sealed log and slot images that are read back and verified in the background; 0: off. Damaged images are made again from memory; a damaged piece of the log is repaired with the same bytes from another member of the shard, verified, see INFO persistence.",
     ),
-    ("maxmemory-policy", "Five keys are sampled for each one that is evicted."),
+    (
+        "maxmemory-policy",
+        "Five keys are sampled for each one that is evicted. At the start Redis 8's `…-lrm` is taken as `…-lru`, with a line in the log.",
+    ),
     (
         "cluster-announce-ip",
         "Members also look the host name up again when a node does not answer: [operations.md](operations.md#addresses-that-change).",

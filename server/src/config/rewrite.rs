@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use super::default_user::DefaultUser;
 use super::directives::DIRECTIVES;
 use super::file::words;
 use super::values::Values;
@@ -20,6 +21,10 @@ pub fn rewritten(old: &[u8], values: &Values) -> Vec<u8> {
         .collect();
     let mut lines: Vec<Vec<u8>> = Vec::new();
     for line in old.strip_suffix(b"\n").unwrap_or(old).split(|&byte| byte == b'\n') {
+        if words(line).ok().flatten().is_some_and(|words| DefaultUser::read(&words).is_some()) {
+            // It has no effect, and would stop the next start after a change of the password.
+            continue;
+        }
         match directive_of(line).and_then(|index| Some((index, changed.get_mut(&index)?))) {
             // The directive has changed. Its first line gets the new value, and its other lines are removed.
             Some((index, written)) => {
@@ -62,6 +67,9 @@ fn values_in(text: &[u8]) -> BTreeMap<usize, String> {
     for line in text.split(|&byte| byte == b'\n') {
         let Ok(Some(words)) = words(line) else { continue };
         let Some(index) = super::directives::find(&words[0]) else { continue };
+        if DefaultUser::read(&words).is_some() {
+            continue;
+        }
         if values.add_line(&words).is_ok() {
             given.insert(index, values.text(index).to_owned());
         } else {

@@ -192,6 +192,8 @@ choice! {
         Notice "notice",
         /// What an operator must know.
         Warning "warning",
+        /// No line at all.
+        Nothing "nothing",
     }
 }
 
@@ -374,6 +376,10 @@ settings! {
     list_max_listpack_size: i64 = "list-max-listpack-size",
     /// Members of a set of integers that is kept as one piece of memory, at most.
     set_max_intset_entries: i64 = "set-max-intset-entries",
+    /// Members of any other set that is kept as one piece of memory, at most.
+    set_max_listpack_entries: i64 = "set-max-listpack-entries",
+    /// Longest member of such a set, bytes.
+    set_max_listpack_value: i64 = "set-max-listpack-value",
     /// Members of a sorted set that is kept as one piece of memory, at most.
     zset_max_listpack_entries: i64 = "zset-max-listpack-entries",
     /// Longest member of such a sorted set, bytes.
@@ -525,6 +531,8 @@ impl Config {
             (&limits::HASH_MAX_LISTPACK_VALUE, self.hash_max_listpack_value),
             (&limits::LIST_MAX_LISTPACK_SIZE, self.list_max_listpack_size),
             (&limits::SET_MAX_INTSET_ENTRIES, self.set_max_intset_entries),
+            (&limits::SET_MAX_LISTPACK_ENTRIES, self.set_max_listpack_entries),
+            (&limits::SET_MAX_LISTPACK_VALUE, self.set_max_listpack_value),
             (&limits::ZSET_MAX_LISTPACK_ENTRIES, self.zset_max_listpack_entries),
             (&limits::ZSET_MAX_LISTPACK_VALUE, self.zset_max_listpack_value),
             (&limits::HLL_SPARSE_MAX_BYTES, self.hll_sparse_max_bytes),

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, Cache, Guard};
 use parking_lot::Mutex;
 
-use super::directives::{DIRECTIVES, Status, find};
-use super::file::{ConfigError, ConfigErrors, Line, Source, lines};
+use super::default_user::DefaultUser;
+use super::directives::{DEFAULT_USER, DIRECTIVES, Status, find, stand_in};
+use super::file::{ConfigError, ConfigErrors, Line, Problem, Source, lines};
 use super::rewrite;
 use super::settings::Config;
 use super::values::Values;
@@ -64,8 +65,16 @@ impl SharedConfig {
         let mut values = Values::default();
         let mut not_needed: Vec<String> = Vec::new();
         let mut errors = Vec::new();
+        let mut users = Vec::new();
         let lines = source.map(lines).unwrap_or_default();
         for line in lines.into_iter().chain(options.iter().cloned().map(Ok)) {
+            if let Ok(line) = &line
+                && let Some(user) = DefaultUser::read(&line.words)
+            {
+                // It is judged when the password is known.
+                users.push((line.clone(), user));
+                continue;
+            }
             let read = line.and_then(|line| match values.add_line(&line.words) {
                 Ok(directive) => Ok((line, directive)),
                 Err(problem) => Err(ConfigError { text: line.text(), origin: line.origin, problem }),
@@ -77,11 +86,24 @@ impl SharedConfig {
                     continue;
                 }
             };
+            if let Some(value) = stand_in(&line.words) {
+                not_needed.push(format!("{}: '{}' is taken as '{value}'", line.origin, line.text()));
+            }
             if let Status::NotNeeded(why) = directive.status {
                 let note = format!("'{}' is accepted and has no effect: {why}", directive.name);
                 if !not_needed.iter().any(|known| known.ends_with(&note)) {
                     not_needed.push(format!("{}: {note}", line.origin));
                 }
+            }
+        }
+        for (line, user) in users {
+            if user.allows(&values.config().requirepass) {
+                let note =
+                    "'user default' is accepted and has no effect: requirepass alone says who may connect";
+                not_needed.push(format!("{}: {note}", line.origin));
+            } else {
+                let problem = Problem::Unsupported(DEFAULT_USER);
+                errors.push(ConfigError { text: line.text(), origin: line.origin, problem });
             }
         }
         if !errors.is_empty() {

@@ -1,6 +1,6 @@
 //! The checked texts of all directives.
 
-use super::directives::{DIRECTIVES, Directive, Status, find};
+use super::directives::{DIRECTIVES, Directive, Status, find, stand_in};
 use super::file::Problem;
 use super::settings::Config;
 use super::value_kind::ValueKind;
@@ -55,11 +55,13 @@ impl Values {
     /// # Errors
     /// What is wrong with the line. Nothing has changed then.
     pub fn add_line(&mut self, words: &[String]) -> Result<&'static Directive, Problem> {
+        let stand_in = stand_in(words).map(|value| [value.to_owned()]);
         let (name, words) = words.split_first().ok_or(Problem::OptionExpected)?;
         let Some(index) = find(name) else {
             return Err(Problem::Unknown { name: name.clone(), suggestion: similar(name) });
         };
         let directive = &DIRECTIVES[index];
+        let words = stand_in.as_ref().map_or(words, |value| value.as_slice());
         // A word may hold several: --save "900 1".
         let words: Vec<String> = words.iter().flat_map(|word| directive.kind.split(word)).collect();
         let text = directive.kind.normalize(&words, &self.texts[index]).map_err(Problem::Value)?;

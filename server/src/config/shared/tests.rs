@@ -53,6 +53,53 @@ fn debians_redis_conf_is_accepted() {
 const DEBIAN: &str = include_str!("debian-redis.conf");
 
 #[test]
+fn the_directives_of_valkey_9_and_redis_8_are_accepted_with_a_note() {
+    let (_directory, path) = written(include_str!("newer-directives.conf"));
+    let config = load(&[&path, "--maxmemory-policy", "allkeys-lrm", "--primaryauth", "secret"]).unwrap();
+    let now = config.snapshot();
+    assert_eq!((now.maxmemory_policy.name(), now.masterauth.as_str()), ("allkeys-lru", "secret"));
+    for note in
+        ["'locale-collate' is accepted", "'log-format legacy' is taken as 'text'", "'user default' is"]
+    {
+        assert!(config.not_needed().iter().any(|line| line.contains(note)), "{note}");
+    }
+}
+
+#[test]
+fn a_user_is_accepted_only_if_requirepass_lets_in_no_other_client() {
+    const HASH_OF_ABC: &str = "#ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+    for (lines, is_accepted) in [
+        (
+            format!("user default on sanitize-payload {HASH_OF_ABC} ~* &* +@all\nrequirepass abc").as_str(),
+            true,
+        ),
+        ("requirepass abc\nuser default on >abc allkeys allchannels allcommands", true),
+        ("user default on >abc ~* &* +@all", false),
+        ("user default on >abc ~* &* +@all\nrequirepass other", false),
+        ("user default on ~* &* +@all", false),
+        ("user default off nopass ~* &* +@all", false),
+        ("user default on nopass ~* &* +@all -flushall", false),
+        ("user default on nopass ~* +@all", false),
+        ("user alice on nopass ~* &* +@all", false),
+        ("tls-auth-clients-user CN", false),
+    ] {
+        let (_directory, path) = written(lines);
+        let refusal = load(&[&path]).err().map(|errors| errors.to_string());
+        assert_eq!(refusal.is_none(), is_accepted, "{lines}");
+        assert!(refusal.is_none_or(|text| text.contains("ACL users") && !text.contains(">abc")), "{lines}");
+    }
+}
+
+#[test]
+fn a_file_with_the_default_user_can_be_read_again_after_a_change_of_the_password() {
+    let (_directory, path) = written("requirepass abc\nuser default on >abc ~* &* +@all\n");
+    let config = load(&[&path]).unwrap();
+    set(&config, &[("requirepass", "new")]).unwrap();
+    config.rewrite().unwrap();
+    assert_eq!(load(&[&path]).unwrap().snapshot().requirepass, "new");
+}
+
+#[test]
 fn all_errors_are_listed_at_once() {
     let (_directory, path) =
         written("port 70000\nhz 10\nrequirepass \"a\nmaxmemroy 1gb\ninclude /nowhere/x.conf\n");
