@@ -40,7 +40,8 @@ impl CommandId {
     }
 }
 
-const BUCKETS: usize = 4096;
+/// So many that one of the first seeds fits: with 4096, 260 names take thousands of tries.
+const BUCKETS: usize = 16_384;
 
 /// Finds a row by name. No two names share a place: at compile time seeds are tried until every name has its
 /// own.
