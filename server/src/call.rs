@@ -147,10 +147,11 @@ impl<'c> Call<'c> {
         }
     }
 
-    /// Has the client notified when one of the keys changes.
+    /// Has the client notified when one of the keys changes. Of a script's keys only those count that its
+    /// commands read.
     #[inline(never)]
     fn note_read(&self, node: &Node, session: &Session) {
-        if session.may_cache_reads() {
+        if session.may_cache_reads() && !matches!(self.handler, Handler::Script(_)) {
             node.tracking.note_read(session.info.id, self.keys());
         }
     }

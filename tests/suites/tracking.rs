@@ -40,6 +40,20 @@ fn compare(options: &'static str, commands: &[(&'static str, &'static str)]) {
 }
 
 #[test]
+fn of_a_script_the_keys_are_tracked_that_it_reads_and_not_those_that_it_declares() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(BINARY, directory.path(), &[]);
+    let (mut tracker, mut other) = (node.client(), node.client());
+    drop(tracker.call(&["HELLO", "3"]));
+    assert!(tracker.call(&["CLIENT", "TRACKING", "ON"]).is_ok());
+    tracker.call(&["EVAL_RO", "return redis.call('GET', 'read')", "1", "declared"]);
+    for key in ["declared", "read"] {
+        assert!(other.call(&["SET", key, "new"]).is_ok());
+    }
+    assert_eq!(tracker.read().expect("a message").flat(), "invalidate read");
+}
+
+#[test]
 fn a_tracked_key_is_invalidated_once_when_it_changes() {
     compare(
         "",

@@ -12,7 +12,7 @@ use crate::node::Node;
 use crate::scripts::{KillTarget, Sha};
 use crate::session::Session;
 
-/// SCRIPT LOAD, EXISTS, FLUSH, KILL, DEBUG, HELP
+/// SCRIPT LOAD, EXISTS, SHOW, FLUSH, KILL, DEBUG, HELP
 pub fn manage(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, reply, .. } = context;
     let text = |text: &'static str| CommandError::Text(text.into());
@@ -24,6 +24,10 @@ pub fn manage(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult {
                 let is_known = Sha::parse(name).is_some_and(|sha| node.scripts.get(&sha).is_some());
                 reply.integer(i64::from(is_known));
             }
+        }
+        (b"show", [name]) => {
+            let known = Sha::parse(name).and_then(|sha| node.scripts.get(&sha));
+            reply.bulk(&known.ok_or(text("NOSCRIPT No matching script."))?);
         }
         (b"flush", how) => {
             let is_mode =
@@ -52,6 +56,8 @@ pub fn manage(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult {
                 "    Kill the currently executing Lua script.",
                 "LOAD <script>",
                 "    Load a script into the scripts cache without executing it.",
+                "SHOW <sha1>",
+                "    Show a script from the scripts cache.",
             ],
         ),
         _ => return Err(CommandError::unknown_subcommand(arguments)),

@@ -1,5 +1,6 @@
 -- The tables that scripts see. All clients' scripts share them, so no script may change them. Returns the functions that run scripts.
 local host = ...
+local next = next
 local error, pairs, select, tonumber, tostring, type, unpack = error, pairs, select, tonumber, tostring, type, unpack
 local pcall, xpcall, rawget, rawset, setmetatable = pcall, xpcall, rawget, rawset, setmetatable
 local loadstring, sub, rep, find, concat = loadstring, string.sub, string.rep, string.find, table.concat
@@ -16,10 +17,23 @@ end
 -- What getmetatable returns for tables that scripts must not change.
 local sealed = setmetatable({}, { __newindex = refuse, __metatable = false })
 protected[sealed] = true
+-- For each read-only table, the table that has its fields. A script must never get hold of that one.
+local behind = {}
 local function readonly(real)
     local shown = setmetatable({}, { __index = real, __newindex = refuse, __metatable = sealed })
-    protected[shown] = true
+    protected[shown], behind[shown] = true, real
     return shown
+end
+-- `next` for read-only tables: first their own fields (KEYS and ARGV of the globals), then those behind them.
+local function next_shown(shown, key)
+    if key == nil or rawget(shown, key) ~= nil then
+        local found, value = next(shown, key)
+        if found ~= nil then
+            return found, value
+        end
+        key = nil
+    end
+    return next(behind[shown], key)
 end
 
 local redis = {
@@ -146,7 +160,7 @@ coroutines.resume, coroutines.wrap = host.resume, host.wrap
 
 local base = {
     assert = assert, error = error, getmetatable = getmetatable,
-    gcinfo = host.kilobytes, ipairs = ipairs, next = next, pairs = pairs, rawequal = rawequal, rawget = rawget, select = select,
+    gcinfo = host.kilobytes, ipairs = ipairs, rawequal = rawequal, rawget = rawget, select = select,
     setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type, unpack = unpacked, _VERSION = _VERSION,
     string = readonly(strings), table = readonly(tables), math = readonly(math), os = readonly({ clock = os.clock }),
     coroutine = readonly(coroutines),
@@ -154,6 +168,20 @@ local base = {
     cjson = readonly(host.cjson), cmsgpack = readonly(host.cmsgpack), struct = readonly(host.struct), bit = readonly(host.bit),
     _G = globals,
 }
+function base.next(table, key)
+    if type(table) ~= "table" then
+        error("bad argument #1 to 'next' (table expected, got " .. type(table) .. ")", 2)
+    elseif behind[table] then
+        return next_shown(table, key)
+    end
+    return next(table, key)
+end
+function base.pairs(table)
+    if type(table) ~= "table" then
+        error("bad argument #1 to 'pairs' (table expected, got " .. type(table) .. ")", 2)
+    end
+    return behind[table] and base.next or next, table, nil
+end
 local function settled(is_done, ...)
     if is_done then
         return true, ...
@@ -217,7 +245,7 @@ getmetatable("").__metatable = sealed
 for name in pairs(globals) do
     globals[name] = nil
 end
-protected[globals] = true
+protected[globals], behind[globals] = true, base
 local around = { __index = base, __newindex = refuse, __metatable = sealed }
 setmetatable(globals, around)
 

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use holdfast_ids::SlotId;
 use holdfast_storage::slots::{LockedSlots, NotHeld};
 
-use crate::blocking::{AwaitedValue, BlockingCommand};
 use crate::call::{Call, Within, check_writable_with_slots};
 use crate::command_table::errors::CommandError;
 use crate::command_table::{CommandId, CommandSpec, Flag, RowNumber, resolve};
@@ -180,17 +179,6 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             self.running.begin_to_write().map_err(|text| CommandError::Text(text.into()))?;
         }
         self.limit.check(self.node, self.data, spec, self.config)?;
-        if let Handler::Blocking(BlockingCommand {
-            awaited: AwaitedValue::Stream | AwaitedValue::Group,
-            timeout_ms,
-            ..
-        }) = handler
-            && timeout_ms(words)?.is_some()
-        {
-            let name = String::from_utf8_lossy(words[0]);
-            let text = format!("ERR {name} command is not allowed with BLOCK option from scripts");
-            return Err(CommandError::Text(text.into()));
-        }
         self.hold_slots(&call)?;
         self.output.clear();
         let reply = ReplyWriter::new(&mut self.output, self.protocol).with_output_limit(REPLY_BYTES_MAX);
