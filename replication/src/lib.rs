@@ -26,6 +26,8 @@ pub mod requests;
 pub mod transfer;
 /// The server's interface to the cluster.
 pub mod handle;
+/// What a master without a cluster asks of its replicas for FAILOVER.
+pub mod hand_over;
 /// Replication without a cluster (REPLICAOF).
 pub mod standalone;
 /// Runs this node's part in its cluster. Start reading here.
@@ -37,6 +39,7 @@ pub mod bus;
 mod samples;
 
 pub use bus::{BusConfig, ServerCallbacks, StartError, start};
+pub use hand_over::HandOverError;
 pub use handle::Handle;
 pub use requests::Announced;
 pub use standalone::{Standalone, StandaloneConfig, start_standalone};

@@ -14,10 +14,11 @@ use std::sync::Arc;
 use holdfast_cluster::orders::Role;
 use holdfast_cluster::registry::Registry;
 use holdfast_cluster::view::View;
-use holdfast_ids::{Epoch, NodeId, ShardId};
+use holdfast_ids::{Epoch, Lsn, NodeId, ShardId};
 use holdfast_storage::store::Store;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::hand_over::{self, Asked, HandOverError, Wish};
 use crate::handle::Handle;
 use crate::links::address_book::{AddressBook, NodeAddresses};
 use crate::links::connect::{BusConnection, connect};
@@ -25,7 +26,7 @@ use crate::links::{ConnectionEvent, Links, SharedIdentity};
 use crate::platform;
 use crate::requests::{Request, RequestFailure, RequestReceiver, Requests};
 use crate::status::Status;
-use crate::status::replication::{LinkState, MasterLink};
+use crate::status::replication::{LinkState, MasterLink, ReplicaInfo};
 use crate::stream::role::RoleOrder;
 use crate::stream::shard_stream::{ShardStream, StreamConfig};
 use crate::wire::frame::FrameKind;
@@ -98,6 +99,33 @@ impl Standalone {
         self.wanted_master.send_replace(None);
     }
 
+    /// FAILOVER: asks a replica of this node to lead, if its log reaches `needed_lsn`. It may be asked again.
+    ///
+    /// # Errors
+    /// Why it has not agreed, and whether it may lead all the same.
+    pub async fn ask_to_lead(&self, replica: &ReplicaInfo, needed_lsn: Lsn) -> Result<(), HandOverError> {
+        self.ask(replica, Wish::Lead(needed_lsn)).await
+    }
+
+    /// After FAILOVER: asks a replica of this node to follow the new master.
+    ///
+    /// # Errors
+    /// Why it has not agreed.
+    pub async fn ask_to_follow(
+        &self,
+        replica: &ReplicaInfo,
+        master: SocketAddr,
+    ) -> Result<(), HandOverError> {
+        if master.ip().is_loopback() && !replica.address.ip().is_loopback() {
+            return Err(HandOverError::NotAsked("the new master is known only by a loopback address".into()));
+        }
+        self.ask(replica, Wish::Follow(master)).await
+    }
+
+    async fn ask(&self, replica: &ReplicaInfo, wish: Wish) -> Result<(), HandOverError> {
+        hand_over::ask(&self.me.identity(), replica.node, stream_address(replica.address), wish).await
+    }
+
     /// Returns once clients may write, or once the node is to follow a master again.
     pub async fn role_taken(&self) {
         let (mut role, mut wanted_master) = (self.status.role_changes(), self.wanted_master.subscribe());
@@ -158,6 +186,10 @@ struct Driver {
     _links: Links,
     connection_events: mpsc::Receiver<ConnectionEvent>,
     requests: RequestReceiver,
+    /// What the master asks for during FAILOVER. It is carried out like the operator's REPLICAOF.
+    wishes: mpsc::UnboundedReceiver<Asked>,
+    wish_sender: mpsc::UnboundedSender<Asked>,
+    wanted_sender: watch::Sender<Option<SocketAddr>>,
     /// What the operator wants. The next two fields hold what of it is done.
     wanted_master: watch::Receiver<Option<SocketAddr>>,
     master: Option<SocketAddr>,
@@ -194,9 +226,10 @@ impl Driver {
         let (request_sender, requests) = Requests::new();
         let (wanted_sender, wanted_master) = watch::channel(config.master);
         let (probe_sender, probe_results) = mpsc::unbounded_channel();
+        let (wish_sender, wishes) = mpsc::unbounded_channel();
         let standalone = Standalone {
             handle: Handle::new(status.clone(), request_sender, stream.byte_source.clone(), None),
-            wanted_master: wanted_sender,
+            wanted_master: wanted_sender.clone(),
             status: status.clone(),
             me: me.clone(),
         };
@@ -209,6 +242,9 @@ impl Driver {
             _links: links,
             connection_events,
             requests,
+            wishes,
+            wish_sender,
+            wanted_sender,
             wanted_master,
             master: None,
             following: None,
@@ -245,8 +281,13 @@ impl Driver {
                 result = done_resetting(&mut self.resetting) => self.on_reset(result),
                 Some(event) = self.connection_events.recv() => {
                     if let ConnectionEvent::Connected { kind: FrameKind::LogStream, connection, from } = event {
-                        platform::spawn(self.stream.sender.clone().serve(*connection, from));
+                        let (sender, wishes) = (self.stream.sender.clone(), self.wish_sender.clone());
+                        platform::spawn(hand_over::serve(*connection, from, sender, wishes));
                     }
+                }
+                Some(Asked { from, wish, answer }) = self.wishes.recv() => {
+                    // The connection may have ended. The master asks again then.
+                    answer.send(self.on_wish(from, wish)).ok();
                 }
                 request = self.requests.recv() => match request {
                     Some((Request::Stop, answer)) => {
@@ -265,6 +306,27 @@ impl Driver {
                 },
             }
         }
+    }
+
+    /// Does what the node `from` asks for, if it is this node's master.
+    fn on_wish(&mut self, from: NodeId, wish: Wish) -> Result<(), &'static str> {
+        self.apply_wanted_master();
+        let follows_it = self.following.is_some_and(|following| following.master == from);
+        match wish {
+            Wish::Lead(needed_lsn)
+                if !self.store.is_complete() || self.stream.member.written().lsn < needed_lsn =>
+            {
+                return Err("the replica does not have all data");
+            }
+            // The first answer was lost.
+            Wish::Lead(_) if self.leads => return Ok(()),
+            _ if !follows_it => return Err("the replica does not follow this node"),
+            Wish::Lead(_) => self.wanted_sender.send_replace(None),
+            Wish::Follow(master) => self.wanted_sender.send_replace(Some(master)),
+        };
+        tracing::info!(master = %from, ?wish, "this node's master hands over (FAILOVER)");
+        self.apply_wanted_master();
+        Ok(())
     }
 
     /// The reset is done. The operator may have named another master meanwhile.
@@ -366,7 +428,7 @@ impl Driver {
                 }
             }
             Ok(lead) if self.following != Some(lead) => {
-                let bus = SocketAddr::new(asked.ip(), asked.port().saturating_add(STREAM_PORT_OFFSET));
+                let bus = stream_address(asked);
                 self.book.learn_at(lead.master, NodeAddresses { bus, data: asked });
                 self.following = Some(lead);
                 let MasterInfo { master, shard, epoch } = lead;
@@ -408,6 +470,11 @@ impl Driver {
         self.stream.orders.send(RoleOrder::Reset { node, shard: ShardId(shard), done }).ok();
         Ok(())
     }
+}
+
+/// The address of the log stream of the node with this clients' port.
+fn stream_address(data: SocketAddr) -> SocketAddr {
+    SocketAddr::new(data.ip(), data.port().saturating_add(STREAM_PORT_OFFSET))
 }
 
 /// Returns when the reset that is under way is done; never if there is none.

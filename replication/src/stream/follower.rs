@@ -508,6 +508,9 @@ impl FollowTask {
             | Message::Ack { .. }
             | Message::Leaves { .. }
             | Message::AskLead { .. }
+            | Message::TakeOver { .. }
+            | Message::FollowOther { .. }
+            | Message::Agreed
             | Message::AskLog { .. } => Err(PeerError::UnexpectedMessage("only a replica sends that").into()),
             Message::Leads { .. } | Message::LogBytes { .. } | Message::OtherHistory { .. } => {
                 Err(PeerError::UnexpectedMessage("an answer without a question").into())

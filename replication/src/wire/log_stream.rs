@@ -6,6 +6,9 @@
 //!
 //! member → member    AskLog, repeatedly: asks for records that are damaged in its own log
 //! member → member    LogBytes to each AskLog, or OtherHistory or Refused, which end the connection
+//!
+//! master → replica   without a cluster (FAILOVER): TakeOver or FollowOther
+//! replica → master   Agreed or Refused, which end the connection
 //! ```
 //!
 //! Variants are written by name and fields by position: new ones go to the end. A node that receives a
@@ -166,6 +169,18 @@ pub enum Message<'a> {
         /// The epoch in which the replica follows.
         epoch: u64,
     },
+    /// Sent in place of Follow by a master without a cluster: the receiver, its replica, is to lead.
+    TakeOver {
+        /// The receiver refuses if its log ends before this LSN.
+        needed_lsn: u64,
+    },
+    /// Sent in place of Follow by a master that has handed over: its replica is to follow the new master.
+    FollowOther {
+        /// The address of the new master's clients' port, as text.
+        master: String,
+    },
+    /// The answer to TakeOver and FollowOther.
+    Agreed,
 }
 
 /// How far a full copy has come.
@@ -222,7 +237,10 @@ impl<'a> Message<'a> {
             | Self::Leads { .. }
             | Self::AskLog { .. }
             | Self::LogBytes { .. }
-            | Self::OtherHistory { .. } => None,
+            | Self::OtherHistory { .. }
+            | Self::TakeOver { .. }
+            | Self::FollowOther { .. }
+            | Self::Agreed => None,
         }
     }
 }
@@ -265,6 +283,9 @@ mod tests {
             Message::LogBytes { at: 600, bytes: vec![0, 255, 3] },
             Message::Leaves { epoch: 4 },
             Message::OtherHistory { epoch: 4, same: 500 },
+            Message::TakeOver { needed_lsn: 900 },
+            Message::FollowOther { master: "10.0.0.2:7000".to_owned() },
+            Message::Agreed,
         ]
     }
 
