@@ -84,6 +84,12 @@ pub struct ClientInfo {
     pub no_touch: AtomicBool,
     /// It accepts reads from a replica (READONLY).
     pub readonly: AtomicBool,
+    /// It keeps a cache (CLIENT TRACKING).
+    pub is_tracking: AtomicBool,
+    /// It is notified by prefixes (CLIENT TRACKING … BCAST).
+    pub is_broadcast: AtomicBool,
+    /// A replica without a cluster sends it to the master (CLIENT CAPA redirect).
+    pub follows_redirects: AtomicBool,
     /// The connection is to be closed.
     pub killed: AtomicBool,
     /// Its socket, once a worker has the connection.
@@ -123,11 +129,12 @@ impl ClientInfo {
     }
 
     /// RESET: the settings of the connection are those of a new one. The name and version of the client's
-    /// library stay, as in Redis.
+    /// library stay, as in Redis, and so do its capabilities.
     pub fn reset(&self) {
         self.name.lock().clear();
         self.database.store(0, Ordering::Relaxed);
-        for setting in [&self.resp3, &self.is_monitor, &self.no_evict, &self.no_touch, &self.readonly] {
+        let settings = [&self.resp3, &self.is_monitor, &self.no_evict, &self.no_touch, &self.readonly];
+        for setting in settings.into_iter().chain([&self.is_tracking, &self.is_broadcast]) {
             setting.store(false, Ordering::Relaxed);
         }
     }
@@ -136,6 +143,29 @@ impl ClientInfo {
     pub fn is_subscriber(&self) -> bool {
         self.is_monitor.load(Ordering::Relaxed)
             || self.subscription_counts.iter().any(|count| count.load(Ordering::Relaxed) > 0)
+    }
+
+    /// Its flags, as the letters of CLIENT LIST.
+    pub fn flags(&self) -> String {
+        let is = |setting: &AtomicBool| setting.load(Ordering::Relaxed);
+        let flags = [
+            (is(&self.is_monitor), 'O'),
+            (self.subscription_counts.iter().any(|count| count.load(Ordering::Relaxed) > 0), 'P'),
+            (self.queued.load(Ordering::Relaxed) > 0, 'x'),
+            (is(&self.is_waiting), 'b'),
+            (is(&self.is_tracking), 't'),
+            (is(&self.is_broadcast), 'B'),
+            (is(&self.readonly), 'r'),
+            (is(&self.no_evict), 'e'),
+            (is(&self.no_touch), 'T'),
+        ];
+        let letters: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
+        if letters.is_empty() { "N".to_owned() } else { letters }
+    }
+
+    /// What it has said with CLIENT CAPA, as the letters of CLIENT LIST.
+    pub fn capabilities(&self) -> &'static str {
+        if self.follows_redirects.load(Ordering::Relaxed) { "r" } else { "" }
     }
 
     /// Whether the client has disconnected, or is being disconnected. This asks the system, because the
@@ -293,6 +323,9 @@ impl Clients {
             no_evict: AtomicBool::new(false),
             no_touch: AtomicBool::new(false),
             readonly: AtomicBool::new(false),
+            is_tracking: AtomicBool::new(false),
+            is_broadcast: AtomicBool::new(false),
+            follows_redirects: AtomicBool::new(false),
             killed: AtomicBool::new(false),
             socket: OnceLock::new(),
             wake: WakeSignal::default(),

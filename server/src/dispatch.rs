@@ -9,9 +9,9 @@ use crate::blocking::BlockingCommand;
 use crate::command_table::{CommandId, Flag};
 use crate::commands::context::{DataHandler, NodeHandler};
 use crate::commands::{
-    acl, bits, checkpoints, client, cluster, command, config, connection, debug, geo, hashes, hyperloglog,
-    info, keys, latency, lists, locks, module, pubsub, replication, sets, slowlog, sort, sorted_sets,
-    streams, strings, time, wait,
+    acl, bits, checkpoints, client, cluster, command, config, connection, debug, failover, geo, hashes,
+    hyperloglog, info, keys, latency, lists, locks, module, pubsub, replication, sets, slowlog, sort,
+    sorted_sets, streams, strings, time, wait,
 };
 use crate::resp::Arguments;
 use crate::scripts::ScriptCommand;

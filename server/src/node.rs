@@ -20,6 +20,7 @@ pub use self::replicas::Acknowledged;
 use crate::clients::Clients;
 use crate::config::SharedConfig;
 use crate::databases::Databases;
+use crate::failover_state::FailoverState;
 use crate::function_libraries::Libraries;
 use crate::key_event_queue::KeyEventQueue;
 use crate::latency::Latency;
@@ -85,6 +86,8 @@ pub struct Node {
     pub migrating_bytes: AtomicUsize,
     /// Holds commands back: CLIENT PAUSE and handovers.
     pub pause: Arc<Pause>,
+    /// Whether a FAILOVER is under way.
+    pub failover: FailoverState,
     /// Whether the node was asked to stop.
     pub shutdown: Shutdown,
     /// When the node started, wall clock, ms.
@@ -160,6 +163,7 @@ impl Node {
             used_memory_bytes: AtomicU64::new(0),
             buffer_bytes: AtomicU64::new(0),
             operations_per_second: AtomicU64::new(0),
+            failover: FailoverState::default(),
             shutdown: Shutdown::default(),
             checkpoint_wanted,
             config,

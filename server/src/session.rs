@@ -176,6 +176,10 @@ pub struct Session {
     pub no_touch: bool,
     /// Set when the next request was blocked before: its position in the queue.
     pub queue_position: Option<QueuePosition>,
+    /// Set while the next request is tried again: when it is given up, monotonic clock, ms.
+    pub retry_deadline_ms: Option<u64>,
+    /// What TIME has answered in the present script or transaction, µs.
+    pub frozen_time_us: Option<u64>,
     /// Its subscriptions.
     pub subscriptions: Subscriptions,
     /// For which keys the client is notified (CLIENT TRACKING); `None`: it has no cache.
@@ -208,6 +212,8 @@ impl Session {
             watching: Watching::default(),
             no_touch: false,
             queue_position: None,
+            retry_deadline_ms: None,
+            frozen_time_us: None,
             subscriptions: Subscriptions::default(),
             tracking_mode: None,
             caching: Caching::Unset,
@@ -260,6 +266,13 @@ impl Session {
     pub fn set_readonly(&mut self, readonly: bool) {
         self.readonly = readonly;
         self.info.readonly.store(readonly, Ordering::Relaxed);
+    }
+
+    /// Begins or ends CLIENT TRACKING, and shows that to other tasks.
+    pub fn set_tracking_mode(&mut self, mode: Option<TrackingMode>) {
+        self.tracking_mode = mode;
+        self.info.is_tracking.store(mode.is_some(), Ordering::Relaxed);
+        self.info.is_broadcast.store(matches!(mode, Some(TrackingMode::Broadcast)), Ordering::Relaxed);
     }
 
     /// The database that its commands use.

@@ -200,6 +200,17 @@ fn shard_channel_messages_reach_all_nodes_of_the_shard() {
             assert_eq!(received, ["smessage", &channel, "said"]);
         }
     }
+    // A transaction with a channel needs no READONLY on a replica.
+    let mut queues = cluster.client(replica);
+    queues.call(&["MULTI"]);
+    queues.call(&["SPUBLISH", &channel, "queued"]);
+    assert_eq!(queues.call(&["EXEC"]).array(), [Reply::Integer(1)]);
+    for subscriber in &mut subscribers {
+        assert_eq!(subscriber.read().expect("a message").array()[2].text(), "queued");
+    }
+    queues.call(&["MULTI"]);
+    queues.call(&["SSUBSCRIBE", &channel]);
+    assert_eq!(queues.call(&["EXEC"]).array().remove(0).array()[0].text(), "ssubscribe");
     // PUBLISH to a channel of the same name does not reach them.
     cluster.ask(master, &["PUBLISH", &channel, "aside"]);
     cluster.ask(master, &["SPUBLISH", &channel, "last"]);

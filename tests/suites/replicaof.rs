@@ -111,6 +111,96 @@ fn replicaof_copies_the_master_and_follows_it_until_replicaof_no_one() {
     assert_eq!(call(&one, &["EXISTS", "before1", "after1"]), Reply::Integer(2));
 }
 
+/// A master and its replica, which has all.
+fn following_pair() -> Pair {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    // With the default `repl-timeout` a stopped replica stays connected during the test.
+    let [one, two] = ["one", "two"]
+        .map(|name| Node::started(BINARY, &directory.path().join(name), &["--io-threads", "2"]));
+    let pair = Pair { one, two, _directory: directory };
+    assert!(call(&pair.one, &["SET", "before", "value"]).is_ok());
+    assert!(replicaof(&pair.two, &pair.one).is_ok());
+    wait_until_follows(&pair.two, &pair.one);
+    pair
+}
+
+fn wait_for_failover_state(node: &Node, state: &str) {
+    wait_for(state, || info(node, "master_failover_state") == state);
+}
+
+#[test]
+fn failover_loses_no_acknowledged_write_and_takes_all_replicas_along() {
+    let Pair { one, two, _directory: directory } = following_pair();
+    let three = Node::started(BINARY, &directory.path().join("three"), &[]);
+    assert!(replicaof(&three, &one).is_ok());
+    let mut total = 0_i64;
+    for (master, successor) in [(&one, &two), (&two, &one)] {
+        wait_until_follows(successor, master);
+        wait_until_follows(&three, master);
+        let write = || {
+            let mut client = master.client();
+            assert!(client.call(&["CLIENT", "CAPA", "redirect"]).is_ok());
+            let replies = std::iter::repeat_with(|| client.call(&["INCR", "count"])).enumerate();
+            let mut refusals = replies.filter(|(_, reply)| !matches!(reply, Reply::Integer(_)));
+            let (acknowledged, refusal) = refusals.next().expect("the replies have no end");
+            assert_eq!(refusal, Reply::Error(format!("REDIRECT 127.0.0.1:{}", successor.port)));
+            acknowledged as i64
+        };
+        total += std::thread::scope(|scope| {
+            let writers = [(); 4].map(|()| scope.spawn(write));
+            wait_for("writes", || call(master, &["INCRBY", "count", "0"]).integer() > total + 100);
+            assert!(call(master, &["FAILOVER", "TO", "127.0.0.1", &successor.port.to_string()]).is_ok());
+            writers.map(|writer| writer.join().expect("the writer ends")).iter().sum::<i64>()
+        });
+        assert_eq!(call(successor, &["INCRBY", "count", "0"]), Reply::Integer(total));
+        assert_eq!(info(master, "master_failover_state"), "no-failover");
+        wait_for("the other replica", || info(&three, "master_port") == successor.port.to_string());
+    }
+    assert!(call(&one, &["SET", "last", "value"]).is_ok());
+    wait_until_follows(&two, &one);
+    wait_until_follows(&three, &one);
+}
+
+#[test]
+fn a_failover_waits_for_its_replica_until_its_timeout_or_until_it_is_aborted() {
+    let Pair { one, two, _directory } = following_pair();
+    assert!(call(&one, &["FAILOVER", "TO", "127.0.0.1", "1"]).is_error_code("ERR"));
+    assert!(call(&one, &["FAILOVER", "FORCE"]).is_error_code("ERR"));
+    two.signal(libc::SIGSTOP);
+    two.wait_until_stopped();
+    assert!(call(&one, &["SET", "unreplicated", "value"]).is_ok());
+    assert!(call(&one, &["FAILOVER"]).is_ok());
+    assert_eq!(info(&one, "master_failover_state"), "waiting-for-sync");
+    assert!(call(&one, &["FAILOVER"]).is_error_code("ERR"));
+    assert!(replicaof(&one, &two).is_error_code("ERR"));
+    let mut held = one.client();
+    held.send(&["SET", "held", "value"]).expect("sent");
+    wait_for("the write waits", || !call(&one, &["CLIENT", "LIST", "FLAGS", "b"]).text().is_empty());
+    assert_eq!(call(&one, &["EXISTS", "held"]), Reply::Integer(0));
+    assert!(call(&one, &["FAILOVER", "ABORT"]).is_ok());
+    assert!(held.read().expect("an answer").is_ok());
+
+    assert!(call(&one, &["FAILOVER", "TIMEOUT", "20"]).is_ok());
+    assert!(call(&one, &["SET", "after", "value"]).is_ok(), "this node is still the master");
+    two.signal(libc::SIGCONT);
+    wait_until_follows(&two, &one);
+}
+
+#[test]
+fn a_forced_failover_does_not_wait_for_its_replica_beyond_the_timeout() {
+    let Pair { one, two, _directory } = following_pair();
+    two.signal(libc::SIGSTOP);
+    two.wait_until_stopped();
+    assert!(call(&one, &["SET", "unreplicated", "value"]).is_ok());
+    let port = two.port.to_string();
+    assert!(call(&one, &["FAILOVER", "TO", "127.0.0.1", &port, "FORCE", "TIMEOUT", "20"]).is_ok());
+    wait_for_failover_state(&one, "failover-in-progress");
+    two.signal(libc::SIGCONT);
+    wait_for_failover_state(&one, "no-failover");
+    assert!(call(&two, &["SET", "after", "value"]).is_ok());
+    wait_until_follows(&one, &two);
+}
+
 #[test]
 fn a_replica_that_was_a_master_for_a_while_follows_its_old_master_again() {
     let Pair { one, two, _directory } = pair(|_| Vec::new());

@@ -35,6 +35,57 @@ fn a_script_releases_a_lock_only_for_its_holder_and_serves_blocked_clients() {
     assert_eq!(client.call(&["LLEN", "queue"]).integer(), 1);
 }
 
+#[test]
+fn a_blocking_command_in_a_script_answers_at_once() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(SUITE.binary, directory.path(), &[]);
+    let mut client = node.client();
+    client.call(&["RPUSH", "list", "a"]);
+    let mut run = |words: &str| client.call(&["EVAL", &format!("return redis.call({words})"), "0"]);
+    assert_eq!(run("'BLPOP', 'list', 0").array()[1].text(), "a");
+    for words in [
+        "'BLPOP', 'list', 0",
+        "'BRPOP', 'list', 0",
+        "'BRPOPLPUSH', 'list', 'other', 0",
+        "'BLMOVE', 'list', 'other', 'LEFT', 'LEFT', 0",
+        "'BZPOPMIN', 'set', 0",
+        "'BZPOPMAX', 'set', 0",
+        "'XREAD', 'BLOCK', 0, 'STREAMS', 'stream', '$'",
+    ] {
+        assert_eq!(run(words), Reply::Null, "{words}");
+    }
+    assert_eq!(run("'WAIT', 1, 0"), Reply::Integer(0));
+}
+
+#[test]
+fn time_stands_still_within_a_script_or_a_transaction() {
+    const TWICE: &str =
+        "local first = redis.call('TIME') for _ = 1, 1e4 do end return {first, redis.call('TIME')}";
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(SUITE.binary, directory.path(), &[]);
+    let mut client = node.client();
+    let [one, two] = [(); 2].map(|()| client.call(&["EVAL", TWICE, "0"]).array());
+    assert_eq!(one[0], one[1]);
+    assert_ne!(one[0], two[0], "the next script has its own time");
+    for words in [&["MULTI"][..], &["TIME"], &["EVAL", TWICE, "0"]] {
+        client.call(words);
+    }
+    let replies = client.call(&["EXEC"]).array();
+    assert_eq!(replies[0], replies[1].clone().array()[1]);
+    assert_ne!(replies[0], two[0], "the transaction has its own time");
+}
+
+#[test]
+fn script_show_returns_the_text_of_a_known_script() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(SUITE.binary, directory.path(), &[]);
+    let mut client = node.client();
+    let sha = client.call(&["SCRIPT", "LOAD", "return 1"]).text();
+    assert_eq!(client.call(&["SCRIPT", "SHOW", &sha]).text(), "return 1");
+    client.call(&["SCRIPT", "FLUSH"]);
+    assert!(client.call(&["SCRIPT", "SHOW", &sha]).is_error_code("NOSCRIPT"));
+}
+
 /// Scripts take slots as they go, in any order, beside commands over several slots. No client waits for ever,
 /// and each script is executed as a whole.
 #[test]

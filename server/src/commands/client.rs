@@ -1,14 +1,13 @@
 //! CLIENT: lists and controls connections, and stores what clients tell about themselves.
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::clients::ClientInfo;
 use crate::command_table::CommandId;
 use crate::command_table::arguments::integer;
 use crate::command_table::errors::CommandError;
+use crate::commands::client_filter::ClientFilter;
 use crate::commands::connection::check_name;
 use crate::commands::context::{CommandResult, Next, NodeContext};
 use crate::commands::help;
@@ -39,6 +38,13 @@ pub fn client(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             context.call.reply.ok();
         }
         (b"setinfo", [attribute, value]) => set_info(context, attribute, value)?,
+        (b"capa", capabilities) => {
+            // Unknown ones are ignored, so that a newer client can name all that it has.
+            if capabilities.iter().any(|word| word.eq_ignore_ascii_case(b"redirect")) {
+                context.session.info.follows_redirects.store(true, Relaxed);
+            }
+            context.call.reply.ok();
+        }
         (b"reply", [mode]) => return reply_mode(context, mode),
         (b"kill", filters) if !filters.is_empty() => return kill(context, filters),
         (b"pause", [timeout, mode @ ..]) => pause(context, timeout, mode)?,
@@ -65,13 +71,18 @@ pub fn client(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             "CLIENT",
             &[
                 "CACHING (YES|NO)",
+                "CAPA <option> [options ...]",
+                "    REDIRECT: a replica without a cluster sends this client to its master.",
                 "GETNAME",
                 "GETREDIR",
                 "ID",
                 "INFO",
                 "KILL <ip:port>",
                 "KILL <option> <value> [<option> <value> [...]]",
-                "LIST [options ...]",
+                "LIST [<option> <value> [...]]",
+                "    Options of KILL and LIST: SKIPME (YES|NO), MAXAGE <seconds>, IDLE <seconds>, and these,",
+                "    also with NOT- before them: ID <id> [...], TYPE, USER, ADDR, LADDR, IP, NAME, FLAGS,",
+                "    LIB-NAME, LIB-VER, DB, CAPA.",
                 "NO-EVICT (ON|OFF)",
                 "NO-TOUCH (ON|OFF)",
                 "PAUSE <timeout> [WRITE|ALL]",
@@ -141,8 +152,8 @@ impl CallingClient {
     }
 }
 
-/// Formats one client as a line of CLIENT LIST. The fields are in Redis's order; the newer `watch` comes
-/// last.
+/// Formats one client as a line of CLIENT LIST. The fields are in Redis's order; the newer `watch` and
+/// `capa` come last.
 fn describe(client: &ClientInfo, now_ms: u64, caller: &CallingClient) -> String {
     let (mut command, mut request_bytes) = (client.last_command(), client.query_buffer_bytes.load(Relaxed));
     if client.id == caller.id {
@@ -151,29 +162,14 @@ fn describe(client: &ClientInfo, now_ms: u64, caller: &CallingClient) -> String 
     let mut line = String::new();
     let seconds_since = |then_ms: u64| now_ms.saturating_sub(then_ms) / 1000;
     let queued = client.queued.load(Relaxed);
-    let mut flags = String::new();
-    for (set, flag) in [
-        (client.is_subscriber(), 'P'),
-        (queued > 0, 'x'),
-        (client.is_waiting.load(Relaxed), 'b'),
-        (client.readonly.load(Relaxed), 'r'),
-        (client.no_evict.load(Relaxed), 'e'),
-        (client.no_touch.load(Relaxed), 'T'),
-    ] {
-        if set {
-            flags.push(flag);
-        }
-    }
-    if flags.is_empty() {
-        flags.push('N');
-    }
+    let flags = client.flags();
     let (library, version) = client.library.lock().clone();
     let output = client.output_buffer_bytes.load(Relaxed);
     write!(
         line,
         "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} multi={} qbuf={} \
          qbuf-free=0 argv-mem=0 multi-mem={} rbs=0 rbp=0 obl=0 oll=0 omem={output} tot-mem={} events=r cmd={} user=default \
-         redir=-1 resp={} lib-name={} lib-ver={} watch={}",
+         redir=-1 resp={} lib-name={} lib-ver={} watch={} capa={}",
         client.id,
         client.address,
         client.local_address,
@@ -193,47 +189,19 @@ fn describe(client: &ClientInfo, now_ms: u64, caller: &CallingClient) -> String 
         String::from_utf8_lossy(&library),
         String::from_utf8_lossy(&version),
         client.watched.load(Relaxed),
+        client.capabilities(),
     )
     .expect("writing to a String cannot fail");
     line
 }
 
 fn list(context: &mut NodeContext<'_, '_, '_>, filters: &[&[u8]]) -> CommandResult {
-    let clients = context.node.clients.all();
-    let chosen: Vec<Arc<ClientInfo>> = match filters {
-        [] => clients,
-        [option, kind] if option.eq_ignore_ascii_case(b"type") => {
-            let is_meant = client_type(kind)?;
-            clients.into_iter().filter(|client| is_meant(client)).collect()
-        }
-        [option, ids @ ..] if option.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
-            let ids: BTreeSet<i64> = ids.iter().map(|id| client_id(id)).collect::<CommandResult<_>>()?;
-            clients.into_iter().filter(|client| ids.contains(&(client.id as i64))).collect()
-        }
-        _ => return Err(CommandError::Syntax),
-    };
+    let chosen = ClientFilter::parse(filters, context.node.databases.count)?.choose(context, false);
     let now_ms = context.call.data.now_ms();
     let caller = CallingClient::new(context);
     let text: String = chosen.iter().map(|client| describe(client, now_ms, &caller) + "\n").collect();
     context.call.reply.verbatim(b"txt", text.as_bytes());
     Ok(())
-}
-
-fn client_id(word: &[u8]) -> CommandResult<i64> {
-    integer(word).map_err(|_| CommandError::Text("ERR Invalid client ID".into()))
-}
-
-/// Returns a function that tells whether a client has this type. Masters and replicas connect through the
-/// bus, so no client is one.
-fn client_type(word: &[u8]) -> CommandResult<fn(&ClientInfo) -> bool> {
-    match word.to_ascii_lowercase().as_slice() {
-        b"normal" => Ok(|client| !client.is_subscriber()),
-        b"pubsub" => Ok(ClientInfo::is_subscriber),
-        b"master" | b"replica" | b"slave" => Ok(|_| false),
-        _ => Err(CommandError::Text(
-            format!("ERR Unknown client type '{}'", String::from_utf8_lossy(word)).into(),
-        )),
-    }
 }
 
 fn set_info(context: &mut NodeContext<'_, '_, '_>, attribute: &[u8], value: &[u8]) -> CommandResult {
@@ -285,52 +253,10 @@ fn kill(context: &mut NodeContext<'_, '_, '_>, filters: &[&[u8]]) -> CommandResu
         found.kill();
         return Ok(Next::Reply);
     }
-    if !filters.len().is_multiple_of(2) {
-        return Err(CommandError::Syntax);
-    }
-    let mut matching = context.node.clients.all();
-    let mut skip_me = true;
-    for pair in filters.chunks_exact(2) {
-        let value = String::from_utf8_lossy(pair[1]).into_owned();
-        match pair[0].to_ascii_lowercase().as_slice() {
-            b"id" => {
-                let id = match integer(pair[1]) {
-                    Ok(id) if id > 0 => id as u64,
-                    _ => return Err(CommandError::Text("ERR client-id should be greater than 0".into())),
-                };
-                matching.retain(|client| client.id == id);
-            }
-            b"type" => {
-                let is_meant = client_type(pair[1])?;
-                matching.retain(|client| is_meant(client));
-            }
-            b"addr" => matching.retain(|client| client.address.to_string() == value),
-            b"laddr" => matching.retain(|client| client.local_address.to_string() == value),
-            b"user" if value == "default" => {}
-            b"user" => return Err(CommandError::Text(format!("ERR No such user '{value}'").into())),
-            b"skipme" => {
-                skip_me = match value.to_ascii_lowercase().as_str() {
-                    "yes" => true,
-                    "no" => false,
-                    _ => return Err(CommandError::Syntax),
-                };
-            }
-            _ => return Err(CommandError::Syntax),
-        }
-    }
-    let mut kills_itself = false;
-    let mut killed = 0;
-    for client in matching {
-        if client.id == own_id {
-            kills_itself = !skip_me;
-            killed += i64::from(kills_itself);
-        } else {
-            client.kill();
-            killed += 1;
-        }
-    }
-    context.call.reply.integer(killed);
-    Ok(if kills_itself { Next::Close } else { Next::Reply })
+    let chosen = ClientFilter::parse(filters, context.node.databases.count)?.choose(context, true);
+    chosen.iter().filter(|client| client.id != own_id).for_each(|client| client.kill());
+    context.call.reply.integer(chosen.len() as i64);
+    Ok(if chosen.iter().any(|client| client.id == own_id) { Next::Close } else { Next::Reply })
 }
 
 fn pause(context: &mut NodeContext<'_, '_, '_>, timeout: &[u8], mode: &[&[u8]]) -> CommandResult {

@@ -171,7 +171,7 @@ pub fn reset(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     Ok(Next::Reply)
 }
 
-/// READONLY
+/// READONLY. Without a cluster it matters only to a client that has said CLIENT CAPA redirect.
 pub fn readonly(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     set_readonly(context, true)
 }
@@ -182,7 +182,6 @@ pub fn readwrite(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 }
 
 fn set_readonly(context: &mut NodeContext<'_, '_, '_>, readonly: bool) -> CommandResult<Next> {
-    in_cluster(context)?;
     context.session.set_readonly(readonly);
     context.call.reply.ok();
     Ok(Next::Reply)

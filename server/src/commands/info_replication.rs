@@ -67,7 +67,7 @@ pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
         field("unclean_failover", format_args!("{allowed}"));
         field("last_unclean_failover_epoch", format_args!("{}", register.unclean_epoch));
     }
-    field("master_failover_state", format_args!("no-failover"));
+    field("master_failover_state", format_args!("{}", node.failover.stage.lock().name()));
     field("master_replid", format_args!("{}", node.store.shard_id()));
     field("master_replid2", format_args!("{}", "0".repeat(40)));
     field("master_repl_offset", format_args!("{end}"));

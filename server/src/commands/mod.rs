@@ -45,6 +45,8 @@ pub mod locks;
 pub mod pubsub;
 /// CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR.
 pub mod tracking;
+/// The filters of CLIENT LIST and CLIENT KILL.
+pub mod client_filter;
 /// CLIENT, except the subcommands about tracking.
 pub mod client;
 /// CONFIG.
@@ -63,6 +65,8 @@ pub mod module;
 pub mod checkpoints;
 /// ROLE and REPLICAOF.
 pub mod replication;
+/// FAILOVER.
+pub mod failover;
 /// WAIT and WAITAOF.
 pub mod wait;
 /// SLOWLOG.

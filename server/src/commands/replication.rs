@@ -8,7 +8,6 @@ use crate::command_table::arguments::integer;
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, Next, NodeContext, encoded};
 use crate::platform;
-use crate::resp::ReplyWriter;
 
 /// ROLE
 pub fn role(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
@@ -48,7 +47,7 @@ pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         return Err(CommandError::wrong_arity(context.call.arguments));
     };
     if host.eq_ignore_ascii_case(b"no") && port.eq_ignore_ascii_case(b"one") {
-        standalone.lead();
+        context.node.failover.change_role(|| standalone.lead())?;
         if context.in_transaction {
             context.call.reply.ok();
             return Ok(Next::Reply);
@@ -64,7 +63,8 @@ pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let port = port.ok_or(CommandError::Text("ERR Invalid master port".into()))?;
     let host = String::from_utf8_lossy(host).into_owned();
     if let Ok(ip) = host.parse::<IpAddr>() {
-        follow(&standalone, (ip, port).into(), &mut context.call.reply);
+        let answer = context.node.failover.change_role(|| follow(&standalone, (ip, port).into()))?;
+        context.call.reply.simple(answer);
         return Ok(Next::Reply);
     }
     if context.in_transaction {
@@ -72,12 +72,15 @@ pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         return Err(CommandError::Text(text.into()));
     }
     // Looking up a host name may take seconds. Other clients are served meanwhile.
-    let protocol = context.session.protocol;
+    let (node, protocol) = (context.node.clone(), context.session.protocol);
     Ok(Next::ReplyLater(Box::pin(async move {
         let name = host.clone();
         let master = platform::spawn_blocking(move || platform::resolve(&name, port)).await;
         encoded(protocol, |reply| match master {
-            Ok(Some(master)) => follow(&standalone, master, reply),
+            Ok(Some(master)) => match node.failover.change_role(|| follow(&standalone, master)) {
+                Ok(answer) => reply.simple(answer),
+                Err(error) => reply.error(&error),
+            },
             Ok(None) => reply.error(&CommandError::Text(format!("ERR Invalid master host '{host}'").into())),
             Err(error) => {
                 reply.error(&CommandError::Text(format!("ERR '{host}' was not looked up: {error}").into()))
@@ -86,11 +89,11 @@ pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     })))
 }
 
-fn follow(standalone: &Standalone, master: SocketAddr, reply: &mut ReplyWriter<'_>) {
+/// Returns the text of the reply.
+fn follow(standalone: &Standalone, master: SocketAddr) -> &'static str {
     if standalone.master() == Some(master) {
-        reply.simple("OK Already connected to specified master");
-    } else {
-        standalone.follow(master);
-        reply.ok();
+        return "OK Already connected to specified master";
     }
+    standalone.follow(master);
+    "OK"
 }

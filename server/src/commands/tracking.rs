@@ -40,7 +40,7 @@ pub fn tracking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult {
     let client = &session.info;
     if is(arguments[2], "OFF") {
         node.tracking.end(client.id);
-        session.tracking_mode = None;
+        session.set_tracking_mode(None);
         call.reply.ok();
         return Ok(());
     }
@@ -86,7 +86,7 @@ pub fn tracking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult {
     prefixes.sort_unstable();
     node.tracking.start(Tracker { client: client.clone(), mode, no_loop, redirect, prefixes });
     node.store.slots().observe();
-    session.tracking_mode = Some(mode);
+    session.set_tracking_mode(Some(mode));
     call.reply.ok();
     Ok(())
 }

@@ -1,6 +1,7 @@
-//! The checks before any lock: password, subscriptions, MULTI, pauses.
+//! The checks before any lock: password, subscriptions, redirection, MULTI, pauses.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use holdfast_cluster::view::Routes;
 use holdfast_ids::SlotId;
@@ -10,7 +11,7 @@ use super::needs::check_queued;
 use super::outcome::Stop;
 use super::scratch::RunScratch;
 use crate::call::Call;
-use crate::command_table::errors::CommandError;
+use crate::command_table::errors::{CommandError, CommandResult};
 use crate::command_table::{CommandId, Flag};
 use crate::dispatch::{Handler, is_unflagged_write};
 use crate::node::Node;
@@ -62,6 +63,9 @@ pub(super) fn admit(
     {
         return Err(Stop::TryAgain);
     }
+    if session.info.follows_redirects.load(Relaxed) {
+        check_redirect(node, session, call)?;
+    }
     if session.transaction.is_some() && !spec.has(Flag::NotQueued) {
         if spec.has(Flag::NoMulti) {
             return Err(CommandError::NotInTransaction.into());
@@ -104,6 +108,23 @@ fn needs_coming_slot(node: &Node, routes: &Routes, session: &Session, call: &Cal
         .any(|slot| route::waits_for_handover(routes, slot, request) || slots.is_undecided(slot))
 }
 
+/// On a replica without a cluster: sends a client that has said CLIENT CAPA redirect to the master, for
+/// writes, and for reads unless it has said READONLY.
+#[inline(never)]
+fn check_redirect(node: &Node, session: &Session, call: &Call<'_>) -> CommandResult {
+    let standalone = node.standalone.as_ref().filter(|_| node.is_replica());
+    let Some(master) = standalone.and_then(|standalone| standalone.master()) else { return Ok(()) };
+    let needs_master = |call: &Call<'_>| {
+        call.spec.has(Flag::Write)
+            || call.spec.has(Flag::Readonly) && !session.readonly
+            || scripting::says_that_it_writes(node, call)
+    };
+    match runs_any(session, call, needs_master) {
+        true => Err(CommandError::Redirect { address: format!("{}:{}", master.ip(), master.port()) }),
+        false => Ok(()),
+    }
+}
+
 /// Whether a pause of writes holds the request back. It holds PUBLISH back, too, because that reaches other
 /// nodes as a write does.
 #[cold]
@@ -112,18 +133,47 @@ fn may_write(node: &Node, session: &Session, call: &Call<'_>) -> bool {
         Handler::Script(command) if command.runs() => scripting::may_write(node, *command, call.words),
         _ => call.spec.has(Flag::Write) || is_unflagged_write(call.id),
     };
+    runs_any(session, call, may_write)
+}
+
+/// Whether the request's command, or for EXEC one of the queued commands, is such a one.
+fn runs_any(session: &Session, call: &Call<'_>, is_such: impl Fn(&Call<'_>) -> bool) -> bool {
     match (&session.transaction, call.id) {
         (Some(transaction), CommandId::Exec) => transaction.queue.iter().any(|command| {
             let words: SmallVec<[&[u8]; 8]> = command.arguments.iter().map(|word| &**word).collect();
-            may_write(&Call::new(command.id, command.id.spec_for(&words), &words))
+            is_such(&Call::new(command.id, command.id.spec_for(&words), &words))
         }),
-        _ => may_write(call),
+        _ => is_such(call),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use crate::test_node::TestNode;
+
+    #[test]
+    fn a_replica_sends_a_client_to_its_master_if_the_client_can_follow() {
+        const REDIRECT: &str = "REDIRECT 127.0.0.1:1";
+        let test = TestNode::standalone();
+        let (mut client, mut other) = (test.client(), test.client());
+        let before = ["CLIENT CAPA redirect", "SET k v", "MULTI", "GET k"];
+        assert_eq!(before.map(|command| client.call(command)), ["OK", "OK", "OK", "QUEUED"]);
+        assert_eq!(other.call("REPLICAOF 127.0.0.1 1"), "OK");
+        assert_eq!(other.call("GET k"), "v");
+        for (command, expected) in [
+            ("EXEC", REDIRECT),
+            ("PING", "PONG"),
+            ("GET k", REDIRECT),
+            ("READONLY", "OK"),
+            ("GET k", "v"),
+            ("SET k w", REDIRECT),
+            ("EVAL #!lua\nreturn 0", REDIRECT),
+            ("RESET", "RESET"),
+            ("DBSIZE", REDIRECT),
+        ] {
+            assert_eq!(client.call(command), expected, "{command}");
+        }
+    }
 
     #[test]
     fn a_replicas_transactions_have_no_script_that_says_that_it_writes() {

@@ -78,9 +78,12 @@ pub(super) fn run_call<'c>(
     call.run(node, session, context, within, |session, context| {
         match (call.handler, within, &turn.partitioned) {
             (Handler::Script(command), ..) => {
-                if within == Within::Request && command.may_write() {
-                    // MONITOR shows the script before the commands that it calls.
-                    node.show_to_monitors(call.words, session, false);
+                if within == Within::Request {
+                    session.frozen_time_us = None;
+                    if command.may_write() {
+                        // MONITOR shows the script before the commands that it calls.
+                        node.show_to_monitors(call.words, session, false);
+                    }
                 }
                 scripting::command(node, session, context, *command).map(|()| Next::Reply)
             }

@@ -5,7 +5,7 @@
 //! | admitted: password, subscriptions, MULTI, pauses | `admission.rs` |
 //! | may run: route, memory, disk, whether this node may write | `needs.rs` |
 //! | slots locked, still valid, called, blocked clients served, committed, told to others, gated | `under_locks.rs`, top to bottom |
-//! | counted, or refused, or taken back to be tried again | [`run_request`] |
+//! | counted, or refused, or taken back to be tried again | [`run_request`], `retry.rs` |
 //!
 //! "Called" is [`Call::run`]: once (`command.rs`), for each queued command (`transaction.rs`), or for each
 //! `redis.call` (`scripting/redis_call.rs`). The modules are in layer order, lowest first.
@@ -15,6 +15,8 @@
 
 /// What the connection's task does after a request, and why one stops early.
 mod outcome;
+/// How long a request is tried again.
+mod retry;
 /// All that requests know of partitioned sorted sets.
 mod hook;
 /// Counts calls.
@@ -50,14 +52,10 @@ use crate::command_table::errors::CommandError;
 use crate::command_table::{CommandId, CommandSpec, Flag, RowNumber};
 use crate::dispatch::Handler;
 use crate::node::Node;
-use crate::platform;
 use crate::reply_gate::Output;
 use crate::resp::{Arguments, Protocol, ReplyWriter};
 use crate::session::{MonitorLines, ReplyMode, Session};
 use crate::tracking::Caching;
-
-/// A request that is tried again waits for this time.
-const TRY_AGAIN_MS: u64 = 2;
 
 /// Runs one request and appends its reply to `output`.
 pub fn run_request(
@@ -90,14 +88,18 @@ pub fn run_request(
             session.select(selected);
             session.published.clear();
             session.monitor_lines.begin_again();
-            return Outcome::RetryAfter(match stop {
-                Stop::Wait(released) => released,
-                _ => Box::pin(platform::sleep_ms(TRY_AGAIN_MS)),
-            });
+            match retry::delay(stop, session, scratch.config.load()) {
+                Ok(delay) => return Outcome::RetryAfter(delay),
+                Err(error) => {
+                    scratch.turn.is_called = false;
+                    refuse(node, session, words, &error, output, &scratch.turn)
+                }
+            }
         }
     };
     // It was the position of this request.
     session.queue_position = None;
+    session.retry_deadline_ms = None;
     if let (Some(call), true) = (&found, scratch.turn.is_called) {
         count_call(node, session, call, &outcome, &mut scratch.turn, started_ns);
     }
@@ -201,10 +203,14 @@ fn refuse(
     let mut reply = ReplyWriter::new(&mut output.bytes, session.protocol);
     if row == Some(RowNumber::of(CommandId::Exec, CommandId::Exec.spec())) && !was_called {
         // An EXEC that cannot run ends the transaction all the same.
-        let text = error.to_string();
-        let why = text.strip_prefix("ERR ").unwrap_or(&text);
-        let text = format!("EXECABORT Transaction discarded because of: {why}");
-        reply.error(&CommandError::Text(text.into()));
+        if let CommandError::Redirect { .. } = error {
+            reply.error(error);
+        } else {
+            let text = error.to_string();
+            let why = text.strip_prefix("ERR ").unwrap_or(&text);
+            let text = format!("EXECABORT Transaction discarded because of: {why}");
+            reply.error(&CommandError::Text(text.into()));
+        }
         session.transaction = None;
         session.unwatch_all(node.store.slots());
     } else {

@@ -113,6 +113,7 @@ impl Needs {
     ) -> Result<Self, Stop> {
         let RunScratch { slots, rng, ids, config, routes, .. } = scratch;
         let (config, mut all) = (config.load(), SmallVec::<[SlotId; 4]>::new());
+        let mut channel_slots = SmallVec::<[SlotId; 4]>::new();
         let mut needs = Self::of_watch(Routed::ANYWHERE);
         for call in calls {
             needs.routed.check_unmoved(routes)?;
@@ -121,11 +122,13 @@ impl Needs {
                 needs.routed = routed;
             }
             needs.add(node, call);
-            all.extend(ids.iter().copied());
+            // A shard channel is routed like a key, but has no data. A replica serves it without READONLY.
+            let found = if call.spec.has(Flag::Pubsub) { &mut channel_slots } else { &mut all };
+            found.extend(ids.iter().copied());
         }
         check_disk_space(node, written_bytes(calls))?;
         if node.cluster.is_some() {
-            route::single_slot(all.iter().copied())?;
+            route::single_slot(all.iter().chain(&channel_slots).copied())?;
         }
         make_room(node, calls, config, slots, rng)?;
         needs.reads = match () {

@@ -241,6 +241,7 @@ fn run_each<'c>(
     // master.
     let patience_ns = if node.is_replica() { config.replica_lag_max * 1_000_000 / 4 } else { u64::MAX };
     let (began_ns, mut after_all) = (turn.clock.now_ns, Next::Reply);
+    session.frozen_time_us = None;
     context.reply.array(calls.len());
     for call in calls {
         let (started_ns, start, looked_up) =

@@ -1,0 +1,67 @@
+//! The end of every retry. A request is tried again while this node changes its role, a slot moves, the lease
+//! is missing or a long script holds a slot. All of that should pass soon. If it does not, the client gets an
+//! error.
+//!
+//! Pauses ([`Stop::Wait`]) have ends of their own: the time that CLIENT PAUSE names, the end of a handover or
+//! of FAILOVER, the end of the checkpoint that frees disk space.
+
+use super::outcome::{Delay, Stop};
+use crate::command_table::errors::{CommandError, CommandResult};
+use crate::config::Config;
+use crate::platform;
+use crate::session::Session;
+
+/// Time between two tries.
+const TRY_AGAIN_MS: u64 = 2;
+/// How long a request is tried again, besides the time that a script may take. It is much longer than a
+/// handover or an election.
+const PATIENCE_MS: u64 = 30_000;
+
+/// What a request that has stopped waits for before its next try.
+///
+/// # Errors
+/// The request's answer: its own error, or TRYAGAIN when it was tried for too long.
+#[cold]
+pub(super) fn delay(stop: Stop, session: &mut Session, config: &Config) -> CommandResult<Delay> {
+    match stop {
+        Stop::Refused(error) => Err(error),
+        Stop::Wait(released) => {
+            session.retry_deadline_ms = None;
+            Ok(released)
+        }
+        Stop::TryAgain => {
+            let now_ms = platform::monotonic_ms();
+            let patience_ms = PATIENCE_MS.saturating_add(config.busy_reply_threshold);
+            if now_ms < *session.retry_deadline_ms.get_or_insert(now_ms.saturating_add(patience_ms)) {
+                return Ok(Box::pin(platform::sleep_ms(TRY_AGAIN_MS)));
+            }
+            let text = "TRYAGAIN The request has waited too long for a slot or for this node's role, and has not run";
+            Err(CommandError::Text(text.into()))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::request::Outcome;
+    use crate::test_node::TestNode;
+
+    #[test]
+    fn a_request_that_can_never_run_is_refused_in_the_end() {
+        let test = TestNode::standalone();
+        let (mut alone, mut queues) = (test.client(), test.client());
+        assert_eq!(["MULTI", "SET k v"].map(|command| queues.call(command)), ["OK", "QUEUED"]);
+        test.node.store.slots().close_to_commands();
+        for (client, command, refusal) in [
+            (&mut alone, "SET k v", "TRYAGAIN"),
+            (&mut queues, "EXEC", "EXECABORT Transaction discarded because of: TRYAGAIN"),
+        ] {
+            assert!(matches!(client.request(command), Outcome::RetryAfter(_)), "{command}");
+            *client.session.retry_deadline_ms.as_mut().expect("the retries have an end") = 0;
+            assert!(matches!(client.request(command), Outcome::Done), "{command}");
+            let reply = client.reply().to_short_text();
+            assert!(reply.starts_with(refusal), "{reply}");
+            assert!(matches!(client.request("SET k v"), Outcome::RetryAfter(_)), "the next one waits anew");
+        }
+    }
+}
