@@ -147,11 +147,14 @@ impl<'c> Call<'c> {
         }
     }
 
-    /// Has the client notified when one of the keys changes.
+    /// Has the client notified when one of the keys changes. Of a script's keys only those count that its
+    /// commands read.
     #[inline(never)]
     fn note_read(&self, node: &Node, session: &Session) {
-        // The cursor of CLUSTERSCAN is routed like a key, but it is none.
-        if session.may_cache_reads() && self.id != CommandId::Clusterscan {
+        // The cursor of CLUSTERSCAN is routed like a key, but it is none. A script's own calls name
+        // the keys that it reads.
+        let reads_its_keys = self.id != CommandId::Clusterscan && !matches!(self.handler, Handler::Script(_));
+        if session.may_cache_reads() && reads_its_keys {
             node.tracking.note_read(session.info.id, self.keys());
         }
     }

@@ -23,6 +23,7 @@ use crate::clients::Clients;
 use crate::command_log::CommandLogs;
 use crate::config::SharedConfig;
 use crate::databases::Databases;
+use crate::failover_state::FailoverState;
 use crate::function_libraries::Libraries;
 use crate::hot_keys::HotKeys;
 use crate::key_event_queue::KeyEventQueue;
@@ -93,6 +94,8 @@ pub struct Node {
     pub migrating_bytes: AtomicUsize,
     /// Holds commands back: CLIENT PAUSE and handovers.
     pub pause: Arc<Pause>,
+    /// Whether a FAILOVER is under way.
+    pub failover: FailoverState,
     /// Whether the node was asked to stop.
     pub shutdown: Shutdown,
     /// When the node started, wall clock, ms.
@@ -168,6 +171,7 @@ impl Node {
             peak_memory_bytes: AtomicU64::new(0),
             used_memory_bytes: AtomicU64::new(0),
             buffer_bytes: AtomicU64::new(0),
+            failover: FailoverState::default(),
             shutdown: Shutdown::default(),
             checkpoint_wanted,
             config,
