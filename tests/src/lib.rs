@@ -10,6 +10,8 @@ pub mod long_run;
 pub mod ports;
 /// A client that speaks raw RESP to a node's data port.
 pub mod client;
+/// The servers that holdfast is compared with.
+pub mod peers;
 /// One node as a real process.
 pub mod process;
 /// Scenes with several clients, played on a node and on redis-server.
@@ -38,7 +40,7 @@ pub mod shared_cluster;
 pub mod router;
 /// Numbered keys of all types, written and checked through a cluster client.
 pub mod mixed_keys;
-/// Random commands on a node and on redis-server, whose answers have to be the same.
+/// Random commands on a node and on its peers, whose answers have to be the same.
 pub mod differential;
 /// Random requests of any command, with arguments that its documentation allows.
 pub mod any_command;

@@ -1,5 +1,6 @@
 //! Random sequences of data commands, transactions and scripts, and kills of the node: a node must answer as
-//! redis-server does. An ordinary run always has the same sequences, and `.ci/long` has more of them.
+//! Valkey 9.1 or Redis 8.8 does. Where one of them is missing (`tests/src/peers.rs`), it must answer as the
+//! redis-server in `PATH` does. An ordinary run always has the same sequences, and `.ci/long` has more of them.
 //! `HOLDFAST_TEST_SEED` runs the one with this seed. `HOLDFAST_TEST_SECONDS` runs sequences for this long,
 //! from a random seed on. `HOLDFAST_TEST_WITHOUT=lcs,exec junk` leaves out commands that begin with these
 //! texts: known differences, which would hide others.
@@ -9,6 +10,7 @@
 //! ```
 
 use std::collections::BTreeSet;
+use std::io::Write as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -18,6 +20,7 @@ use holdfast_tests::differential::generator::Sequence;
 use holdfast_tests::differential::pair::Pair;
 use holdfast_tests::differential::shrink::shrink;
 use holdfast_tests::long_run::is_long_run;
+use holdfast_tests::peers::{self, Peer};
 use holdfast_tests::skip::skip_test;
 use parking_lot::Mutex;
 
@@ -43,6 +46,7 @@ const TRANSACTIONS_AND_SCRIPTS: [&str; 6] = ["watch", "exec", "discard", "eval",
 
 /// The sequences of a run.
 struct Run {
+    peers: Vec<Peer>,
     next_seed: AtomicU64,
     end_seed: u64,
     deadline: Option<Instant>,
@@ -68,10 +72,11 @@ impl Run {
 
     /// Starts a pair of servers, which plays one sequence after the other until none is left.
     fn play(&self, directory: &Path) -> Played {
-        let pair = Pair::start(BINARY, directory, &["--wal-segment-size", "1mb", "--databases", "16"]);
+        let pair =
+            Pair::start(BINARY, &self.peers, directory, &["--wal-segment-size", "1mb", "--databases", "16"]);
         let mut played = Played { pair, sequences: 0, steps: 0 };
         while let Some(seed) = self.next_seed() {
-            let mut sequence = Sequence::of_seed(seed);
+            let mut sequence = Sequence::of_seed(seed, &self.peers);
             sequence.steps.retain(|step| !step.begins_with(&self.without));
             played.sequences += 1;
             played.steps += sequence.steps.len();
@@ -91,12 +96,12 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
 }
 
-/// The data commands that redis-server has, too. holdfast has some of newer versions.
+/// The data commands that a peer has, too.
 fn comparable(pair: &Pair) -> BTreeSet<String> {
     const GROUPS: [&str; 7] = ["string", "list", "set", "sorted-set", "hash", "stream", "generic"];
     let specs = CommandId::all().map(CommandId::spec);
     let names = specs.filter(|spec| GROUPS.contains(&spec.documentation.group)).map(|spec| spec.name);
-    names.filter(|name| !LEFT_OUT.contains(name) && pair.redis_has(name)).map(str::to_owned).collect()
+    names.filter(|name| !LEFT_OUT.contains(name) && pair.a_peer_has(name)).map(str::to_owned).collect()
 }
 
 /// Fails if a command was never answered without an error, or no node was killed.
@@ -108,16 +113,25 @@ fn assert_everything_was_tried(played: &[Played]) {
     assert!(
         never.is_empty(),
         "commands that no sequence had, or that only failed: {never:?}. Add lines with them to \
-         server/src/commands/testing/templates.rs"
+         server/src/commands/testing/templates.rs, or tests/src/differential/newer_forms.rs"
     );
     assert!(played.iter().any(|played| played.pair.restarts > 0), "no node was killed");
 }
 
+/// The newest peers if both are there, because holdfast follows now one and now the other.
+fn chosen_peers() -> Vec<Peer> {
+    let recent: Vec<Peer> = peers::newest().into_iter().filter(Peer::is_recent).collect();
+    if recent.len() == 2 { recent } else { peers::installed_redis().into_iter().collect() }
+}
+
 #[test]
-fn random_commands_get_the_same_answers_as_from_redis_server() {
-    if std::process::Command::new("redis-server").arg("--version").output().is_err() {
+fn random_commands_get_the_same_answers_as_from_valkey_or_redis() {
+    let peers = chosen_peers();
+    if peers.is_empty() {
         return skip_test("redis-server is not installed (package redis-server)");
     }
+    // Unlike `eprintln!`, this is shown for a test that passes, too.
+    writeln!(std::io::stderr(), "compared with {}", peers::listed(&peers)).expect("errors can be printed");
     let (asked_for, budget) = (number("HOLDFAST_TEST_SEED"), number("HOLDFAST_TEST_SECONDS"));
     let (first, count) = match (asked_for, budget) {
         (Some(seed), _) => (seed, 1),
@@ -125,6 +139,7 @@ fn random_commands_get_the_same_answers_as_from_redis_server() {
         (None, None) => (FIRST_SEED, if is_long_run() { LONG_SEQUENCES } else { SEQUENCES }),
     };
     let run = Run {
+        peers,
         next_seed: AtomicU64::new(first),
         end_seed: first + count,
         deadline: budget.map(|seconds| Instant::now() + Duration::from_secs(seconds)),
@@ -141,10 +156,13 @@ fn random_commands_get_the_same_answers_as_from_redis_server() {
     let sequences: u64 = played.iter().map(|played| played.sequences).sum();
     let steps: usize = played.iter().map(|played| played.steps).sum();
     let kills: u64 = played.iter().map(|played| played.pair.restarts).sum();
+    let cut_short: u64 = played.iter().map(|played| played.pair.cut_short).sum();
     println!("{sequences} sequences from seed {first} on, {steps} steps, {kills} kills of a node");
+    println!("{cut_short} sequences ended early, because the peers disagree");
     let found = run.found.into_inner();
     assert!(found.is_empty(), "{} sequences end differently:\n{}", found.len(), found.join("\n"));
     if asked_for.is_none() && budget.is_none() {
         assert_everything_was_tried(&played);
+        assert!(cut_short * 10 <= sequences, "too many sequences ended early");
     }
 }

@@ -1,4 +1,4 @@
-//! A connection to either server, which decodes replies of RESP 2 and 3.
+//! A connection to any of the servers, which decodes replies of RESP 2 and 3.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -28,7 +28,17 @@ impl Connection {
 
     /// Sends a command and waits for its reply.
     pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> io::Result<Reply> {
-        self.stream.write_all(&encode(words))?;
+        self.send(words)?;
+        self.receive()
+    }
+
+    /// Sends a command.
+    pub fn send<W: AsRef<[u8]>>(&mut self, words: &[W]) -> io::Result<()> {
+        self.stream.write_all(&encode(words))
+    }
+
+    /// Waits for the next reply.
+    pub fn receive(&mut self) -> io::Result<Reply> {
         let mut chunk = [0; 1 << 14];
         loop {
             if let Some((reply, length)) = Reply::decode(&self.unread) {

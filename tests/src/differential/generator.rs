@@ -4,8 +4,10 @@
 use fastrand::Rng;
 
 use super::command_generator::CommandGenerator;
+use super::newer_forms::with_forms_of;
 use super::step::{CLIENTS, LAST_STRING, Step, Way, Words};
 use super::templates;
+use crate::peers::Peer;
 
 /// Commands that involve several types or databases, and commands that the tests of single handlers cannot
 /// try, such as BLPOP.
@@ -72,13 +74,16 @@ pub struct Sequence {
 }
 
 impl Sequence {
-    /// The sequence that belongs to this seed.
-    pub fn of_seed(seed: u64) -> Self {
+    /// The sequence that belongs to this seed. It has the newer commands of one of these peers: a server that
+    /// refuses a write has other data from then on, so no peer could judge a sequence with those of both.
+    pub fn of_seed(seed: u64, peers: &[Peer]) -> Self {
+        let peer = Some(&peers[seed as usize % peers.len()]).filter(|peer| peer.is_recent());
+        let peer = peer.map(|peer| peer.family);
         let mut rng = Rng::with_seed(seed);
         let protocol = [2, 3][rng.usize(..2)];
         let types = if rng.u8(..5) == 0 { TYPES.len() } else { SMALL_TYPES };
         // Use only a few types, so that commands meet keys that earlier ones left.
-        let chosen: Vec<&[&str]> = (0..rng.usize(1..5)).map(|_| TYPES[rng.usize(..types)]).collect();
+        let chosen = (0..rng.usize(1..5)).map(|_| with_forms_of(peer, TYPES[rng.usize(..types)])).collect();
         let generator = CommandGenerator::new(rng.u64(..));
         let mut maker = Maker { rng, generator, chosen, steps: Vec::new() };
         let length = maker.rng.usize(50..400);
@@ -116,7 +121,7 @@ fn takes_value(name: &[u8]) -> bool {
 struct Maker {
     rng: Rng,
     generator: CommandGenerator,
-    chosen: Vec<&'static [&'static str]>,
+    chosen: Vec<Vec<&'static str>>,
     steps: Vec<Step>,
 }
 
@@ -139,7 +144,8 @@ impl Maker {
     }
 
     fn command(&mut self) -> Words {
-        let of = if self.rng.u8(..6) == 0 { MIXED } else { self.chosen[self.rng.usize(..self.chosen.len())] };
+        let of =
+            if self.rng.u8(..6) == 0 { MIXED } else { &self.chosen[self.rng.usize(..self.chosen.len())] };
         self.generator.command(of)
     }
 

@@ -1,4 +1,7 @@
-//! A node and a redis-server that get the same commands, one at a time.
+//! A node on one side and its peers on the other, which get the same commands, one at a time.
+//!
+//! Where the peers disagree, the node must answer like one of them. A peer that has written something else
+//! than the node is out of step: its data differ from then on. A sequence ends early when all peers are.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,14 +11,15 @@ use std::time::Duration;
 
 use super::connection::Connection;
 use super::reply::Reply;
-use super::same::{Question, same};
+use super::same::{Question, keeps_step, same_as_one};
 use super::step::{CLIENTS, Step, Words, library, shown};
+use crate::peers::Peer;
 use crate::process::{Binary, Node};
 
 /// Databases that sequences use.
 const DATABASES: usize = 3;
 
-/// A command that the two servers answered differently.
+/// A command that the node answered like none of its peers.
 #[derive(Clone, Debug)]
 pub struct Difference {
     /// The number of steps up to this one.
@@ -26,79 +30,102 @@ pub struct Difference {
     pub name: String,
     /// The node's answer.
     pub ours: String,
-    /// Redis's answer.
+    /// The peers' answers, a line each.
     pub theirs: String,
 }
 
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}\n  holdfast:     {}\n  redis-server: {}", self.asked, self.ours, self.theirs)
+        write!(f, "{}\n  holdfast: {}{}", self.asked, self.ours, self.theirs)
     }
 }
 
 /// A client with a connection to each server, and the commands that it has queued in a transaction.
 struct Client {
     ours: Connection,
-    theirs: Connection,
+    theirs: Vec<Connection>,
     queued: Vec<Question>,
 }
 
-/// Both servers and their clients.
+/// A peer that runs.
+struct Other {
+    peer: Peer,
+    server: Node,
+    is_in_step: bool,
+}
+
+/// The servers and their clients.
 pub struct Pair {
     node: Node,
-    redis: Node,
+    others: Vec<Other>,
     clients: Vec<Client>,
     protocol: u8,
     /// How often each command was answered without an error.
     pub answered: BTreeMap<String, u64>,
     /// How often the node was killed.
     pub restarts: u64,
+    /// How many sequences have ended early, because no peer was in step.
+    pub cut_short: u64,
 }
 
 impl Pair {
-    /// Starts both servers. The options are those of the node.
-    pub fn start(binary: Binary, directory: &Path, options: &[&str]) -> Self {
+    /// Starts the servers. The options are those of the node.
+    pub fn start(binary: Binary, peers: &[Peer], directory: &Path, options: &[&str]) -> Self {
         let node = Node::started(binary, &directory.join("ours"), options);
         // redis-server looks this many times a second for blocked clients whose timeout is over. Hashes get a
         // node's default limit.
         let options = ["--save", "", "--hz", "500", "--hash-max-listpack-entries", "128"];
-        let mut redis = Node::of_program(&["redis-server"], &directory.join("theirs"), &options);
-        redis.start();
-        Self { node, redis, clients: Vec::new(), protocol: 2, answered: BTreeMap::new(), restarts: 0 }
+        let start = |peer: &Peer| {
+            let mut server = Node::of_program(&peer.command(), &directory.join(peer.to_string()), &options);
+            server.start();
+            Other { peer: peer.clone(), server, is_in_step: true }
+        };
+        let (others, answered) = (peers.iter().map(start).collect(), BTreeMap::new());
+        Self { node, others, clients: Vec::new(), protocol: 2, answered, restarts: 0, cut_short: 0 }
     }
 
     /// Runs these steps on empty servers. Returns the first difference between the answers or, after the last
     /// step, between the data.
     ///
     /// # Panics
-    /// When a server cannot be prepared, or redis-server does not answer.
+    /// When a server cannot be prepared, or a peer does not answer.
     pub fn play(&mut self, protocol: u8, steps: &[Step]) -> Option<Difference> {
         self.protocol = protocol;
         self.connect();
         let library = library();
         let load_library = ["FUNCTION", "LOAD", "REPLACE", &library];
-        for server in [&self.node, &self.redis] {
+        for server in self.others.iter().map(|other| &other.server).chain([&self.node]) {
             let mut client = Connection::open(server.port, 2).expect("the server listens");
             for words in [&["FLUSHALL"][..], &["SCRIPT", "FLUSH"], &load_library] {
                 client.call(words).expect("the server answers");
             }
         }
-        let difference = steps.iter().enumerate().find_map(|(index, step)| self.step(index + 1, step));
-        difference.or_else(|| self.compare_data(steps.len()))
+        self.others.iter_mut().for_each(|other| other.is_in_step = true);
+        for (index, step) in steps.iter().enumerate() {
+            if let Some(difference) = self.step(index + 1, step) {
+                return Some(difference);
+            }
+            if !self.others.iter().any(|other| other.is_in_step) {
+                self.cut_short += 1;
+                return None;
+            }
+        }
+        self.compare_data(steps.len())
     }
 
-    /// Whether redis-server has a command of this name.
+    /// Whether one of the peers has a command of this name.
     ///
     /// # Panics
-    /// When redis-server does not answer.
-    pub fn redis_has(&self, name: &str) -> bool {
-        let mut client = self.redis.client();
-        client.call(&["COMMAND", "INFO", name]).array()[0] != crate::client::Reply::Null
+    /// When a peer does not answer.
+    pub fn a_peer_has(&self, name: &str) -> bool {
+        let info = |other: &Other| other.server.client().call(&["COMMAND", "INFO", name]).array();
+        self.others.iter().any(|other| info(other)[0] != crate::client::Reply::Null)
     }
 
     fn connect(&mut self) {
         let open = |server: &Node| Connection::open(server.port, self.protocol).expect("the server listens");
-        let client = |_| Client { ours: open(&self.node), theirs: open(&self.redis), queued: Vec::new() };
+        let theirs = || self.others.iter().map(|other| open(&other.server)).collect();
+        let client = |_| Client { ours: open(&self.node), theirs: theirs(), queued: Vec::new() };
         self.clients = (0..CLIENTS).map(client).collect();
     }
 
@@ -121,7 +148,7 @@ impl Pair {
         difference
     }
 
-    /// Sends a request to both servers and compares their answers.
+    /// Sends a request to all servers and compares their answers.
     fn compare(
         &mut self,
         client: usize,
@@ -131,25 +158,41 @@ impl Pair {
     ) -> Option<Difference> {
         let Client { ours, theirs, queued } = &mut self.clients[client];
         let name = String::from_utf8_lossy(&request[0]).to_ascii_lowercase();
+        // All servers work at the same time.
+        theirs.iter_mut().for_each(|peer| peer.send(request).expect("the peer listens"));
         let ours = ours.call(request);
-        let theirs = theirs.call(request).expect("redis-server answers");
+        let receive = |(connection, other): (&mut Connection, &Other)| {
+            let reply = connection.receive();
+            reply.unwrap_or_else(|error| panic!("{}, {}: {error}", other.peer, shown(request)))
+        };
+        let theirs: Vec<Reply> = theirs.iter_mut().zip(&self.others).map(receive).collect();
         let question = match name.as_str() {
             "exec" => Question::Several(std::mem::take(queued)),
             _ => question,
         };
-        if !ours.as_ref().is_ok_and(|ours| same(&question, ours, &theirs)) {
-            let (asked, theirs) = (shown(request), format!("{theirs:?}"));
-            let ours = ours.map_or_else(|error| self.end_of_node(&error), |ours| format!("{ours:?}"));
-            return Some(Difference { after, asked, name, ours, theirs });
+        let ours = match ours {
+            Ok(ours) if same_as_one(&question, &ours, &theirs.iter().collect::<Vec<_>>()) => ours,
+            ours => {
+                let line = |(other, reply): (&Other, &Reply)| {
+                    let remark = if other.is_in_step { "" } else { " (out of step)" };
+                    format!("\n  {}{remark}: {reply:?}", other.peer)
+                };
+                let theirs = self.others.iter().zip(&theirs).map(line).collect();
+                let ours = ours.map_or_else(|error| self.end_of_node(&error), |ours| format!("{ours:?}"));
+                return Some(Difference { after, asked: shown(request), name, ours, theirs });
+            }
+        };
+        for (other, theirs) in self.others.iter_mut().zip(&theirs) {
+            other.is_in_step &= keeps_step(&question, &ours, theirs);
         }
-        if theirs == Reply::Simple("QUEUED".into()) {
+        if ours == Reply::Simple("QUEUED".into()) {
             queued.push(question);
             return None;
         }
         if matches!(name.as_str(), "multi" | "discard") {
             queued.clear();
         }
-        self.count(&name, &question, &theirs);
+        self.count(&name, &question, &ours);
         None
     }
 
@@ -206,11 +249,11 @@ impl Pair {
             if found.is_some() {
                 return found;
             }
-            let keys = self.clients[0].theirs.call(&["KEYS", "*"]).expect("redis-server answers");
+            let keys = self.clients[0].ours.call(&["KEYS", "*"]).expect("the node answers");
             let Reply::Array(keys) = keys else { panic!("KEYS: {keys:?}") };
             for key in keys {
                 let Reply::Bulk(key) = key else { panic!("a key is a string: {key:?}") };
-                let kind = self.clients[0].theirs.call(&["TYPE", &key]).expect("redis-server answers");
+                let kind = self.clients[0].ours.call(&["TYPE", &key]).expect("the node answers");
                 let questions: &[&str] = match kind.to_short_text().as_str() {
                     "string" => &["GET KEY"],
                     "list" => &["LRANGE KEY 0 -1"],
