@@ -40,7 +40,7 @@ const SHOWN: usize = 8;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Commands that no sequence has. Their answers are random, or depend on replicas or on another server.
 /// Payloads of DUMP are exchanged in a test of their own.
-const LEFT_OUT: [&str; 5] = ["randomkey", "wait", "migrate", "dump", "restore"];
+const LEFT_OUT: [&str; 6] = ["randomkey", "wait", "waitaof", "migrate", "dump", "restore"];
 /// Commands of every usual run beside the data commands.
 const TRANSACTIONS_AND_SCRIPTS: [&str; 6] = ["watch", "exec", "discard", "eval", "eval_ro", "fcall"];
 

@@ -85,7 +85,7 @@ impl Sequence {
         // Use only a few types, so that commands meet keys that earlier ones left.
         let chosen = (0..rng.usize(1..5)).map(|_| with_forms_of(peer, TYPES[rng.usize(..types)])).collect();
         let generator = CommandGenerator::new(rng.u64(..));
-        let mut maker = Maker { rng, generator, chosen, steps: Vec::new() };
+        let mut maker = Maker { rng, generator, chosen, has_recent_peer: peer.is_some(), steps: Vec::new() };
         let length = maker.rng.usize(50..400);
         while maker.steps.len() < length {
             maker.next();
@@ -118,10 +118,18 @@ fn takes_value(name: &[u8]) -> bool {
     )
 }
 
+/// Whether this is one of the blocking commands in [`MIXED`].
+fn blocks(words: &Words) -> bool {
+    let name = words[0].to_ascii_lowercase();
+    let has_option = words.iter().any(|word| word.eq_ignore_ascii_case(b"block"));
+    has_option || [b"bl", b"br", b"bz"].iter().any(|prefix| name.starts_with(*prefix))
+}
+
 struct Maker {
     rng: Rng,
     generator: CommandGenerator,
     chosen: Vec<Vec<&'static str>>,
+    has_recent_peer: bool,
     steps: Vec<Step>,
 }
 
@@ -162,6 +170,8 @@ impl Maker {
             _ => Way::Function,
         };
         let mut calls: Vec<Words> = (0..self.rng.usize(1..6)).map(|_| self.command()).collect();
+        // Redis 7.0 refuses blocking commands in scripts. Newer servers run them without waiting.
+        calls.retain(|words| self.has_recent_peer || !blocks(words));
         if matches!(way, Way::Arguments | Way::Function) {
             // What one command has returned becomes a value, or the name of a member, in the next one.
             for words in calls.iter_mut().skip(1).filter(|words| words.len() > 2) {

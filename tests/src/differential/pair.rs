@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::connection::Connection;
 use super::reply::Reply;
-use super::same::{Question, keeps_step, same_as_one};
+use super::same::{Judge, Question};
 use super::step::{CLIENTS, Step, Words, library, shown};
 use crate::peers::Peer;
 use crate::process::{Binary, Node};
@@ -58,6 +58,7 @@ struct Other {
 pub struct Pair {
     node: Node,
     others: Vec<Other>,
+    judge: Judge,
     clients: Vec<Client>,
     protocol: u8,
     /// How often each command was answered without an error.
@@ -81,7 +82,8 @@ impl Pair {
             Other { peer: peer.clone(), server, is_in_step: true }
         };
         let (others, answered) = (peers.iter().map(start).collect(), BTreeMap::new());
-        Self { node, others, clients: Vec::new(), protocol: 2, answered, restarts: 0, cut_short: 0 }
+        let judge = Judge { has_recent_peers: peers.iter().all(Peer::is_recent) };
+        Self { node, others, judge, clients: Vec::new(), protocol: 2, answered, restarts: 0, cut_short: 0 }
     }
 
     /// Runs these steps on empty servers. Returns the first difference between the answers or, after the last
@@ -171,7 +173,7 @@ impl Pair {
             _ => question,
         };
         let ours = match ours {
-            Ok(ours) if same_as_one(&question, &ours, &theirs.iter().collect::<Vec<_>>()) => ours,
+            Ok(ours) if self.judge.same_as_one(&question, &ours, &theirs.iter().collect::<Vec<_>>()) => ours,
             ours => {
                 let line = |(other, reply): (&Other, &Reply)| {
                     let remark = if other.is_in_step { "" } else { " (out of step)" };
@@ -183,7 +185,7 @@ impl Pair {
             }
         };
         for (other, theirs) in self.others.iter_mut().zip(&theirs) {
-            other.is_in_step &= keeps_step(&question, &ours, theirs);
+            other.is_in_step &= self.judge.keeps_step(&question, &ours, theirs);
         }
         if ours == Reply::Simple("QUEUED".into()) {
             queued.push(question);
