@@ -1,8 +1,8 @@
 //! Clusters of real processes. Usually six nodes are formed to three masters with a replica each, by
 //! `redis-cli --cluster create`.
 //!
-//! With `HOLDFAST_TEST_PEER=redis-server` in the environment, the nodes are redis-server processes. A test
-//! that fails on them is probably wrong itself.
+//! With `HOLDFAST_TEST_PEER` in the environment, the nodes are processes of that peer: `valkey`, `redis` (the
+//! newest), or a program such as `redis-server`. A test that fails on them is probably wrong itself.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -13,6 +13,7 @@ use holdfast_ids::SlotId;
 use crate::client::{Client, Reply};
 use crate::cluster_view::{self, complaint, has_slot, info_number};
 use crate::network::Network;
+use crate::peers::{Family, Peer};
 use crate::process::{Binary, Node};
 
 /// `cluster-node-timeout` of all test clusters: short, so that failovers are quick.
@@ -32,10 +33,25 @@ pub struct Suite {
     pub name: &'static str,
 }
 
+impl Suite {
+    /// The program that runs as the nodes.
+    fn program(self) -> Peer {
+        peer().unwrap_or_else(|| Peer::of_this_build(self.binary))
+    }
+
+    fn directory(self, name: &str) -> PathBuf {
+        Path::new(self.target).join(self.name).join(name)
+    }
+}
+
 /// The program that runs as the nodes instead of holdfast, from `HOLDFAST_TEST_PEER`; `None` when that is not
 /// set.
-pub fn peer() -> Option<String> {
-    std::env::var("HOLDFAST_TEST_PEER").ok().filter(|program| !program.is_empty())
+///
+/// # Panics
+/// When there is no such program.
+pub fn peer() -> Option<Peer> {
+    let name = std::env::var("HOLDFAST_TEST_PEER").ok().filter(|name| !name.is_empty())?;
+    Some(Peer::named(&name).unwrap_or_else(|| panic!("HOLDFAST_TEST_PEER={name}: there is no such server")))
 }
 
 /// Waits until `complaint` returns `None`. Until then it says what is missing.
@@ -55,16 +71,20 @@ pub struct ClusterUnderTest {
     /// The nodes, in the order of their start. In a cluster that was formed, the masters come first.
     pub nodes: Vec<Node>,
     directory: PathBuf,
+    is_holdfast: bool,
 }
 
 impl ClusterUnderTest {
-    /// Starts nodes that do not know each other.
-    pub fn lone_nodes(suite: Suite, name: &str, count: usize, options: &[&str]) -> Self {
-        let directory = Path::new(suite.target).join(suite.name).join(name);
+    fn without_nodes(program: &Peer, directory: PathBuf) -> Self {
         if directory.exists() {
             std::fs::remove_dir_all(&directory).expect("what an earlier run left can be removed");
         }
-        let mut cluster = Self { nodes: Vec::new(), directory };
+        Self { nodes: Vec::new(), directory, is_holdfast: program.family == Family::Holdfast }
+    }
+
+    /// Starts nodes that do not know each other.
+    pub fn lone_nodes(suite: Suite, name: &str, count: usize, options: &[&str]) -> Self {
+        let mut cluster = Self::without_nodes(&suite.program(), suite.directory(name));
         (0..count).for_each(|_| cluster.add_node(suite, options));
         cluster.nodes.iter_mut().for_each(Node::wait_until_serves);
         cluster
@@ -73,21 +93,33 @@ impl ClusterUnderTest {
     /// Nodes that do not run yet, so that a test can still choose their programs, addresses and data.
     pub fn stopped_nodes(suite: Suite, name: &str, count: usize, options: &[&str]) -> Self {
         let mut cluster = Self::lone_nodes(suite, name, 0, options);
-        (0..count).for_each(|_| cluster.add_stopped_node(suite, options));
+        (0..count).for_each(|_| cluster.add_stopped_node(&suite.program(), options));
         cluster
     }
 
     /// Forms a cluster of three masters with a replica each on three machines of `network`: two nodes on each
     /// machine, master and replica of a shard on different ones.
     pub fn formed_on(suite: Suite, name: &str, options: &[&str], network: &Network) -> Self {
-        let mut cluster = Self::lone_nodes(suite, name, 0, options);
+        Self::formed_of(&suite.program(), suite.directory(name), options, Some(network))
+    }
+
+    /// Forms three masters with a replica each from nodes of this program: as [`Self::formed_on`] does, or
+    /// without a network on this machine.
+    pub fn formed_of(
+        program: &Peer,
+        directory: PathBuf,
+        options: &[&str],
+        network: Option<&Network>,
+    ) -> Self {
+        let mut cluster = Self::without_nodes(program, directory);
         for index in 0..6 {
-            cluster.add_stopped_node(suite, options);
+            cluster.add_stopped_node(program, options);
+            let Some(network) = network else { continue };
             let (namespace, host) = network.machine(index % 3);
             cluster.nodes[index].move_to(namespace, host);
             // Protected mode would refuse clients from other machines.
             cluster.nodes[index].add_options(&["--protected-mode", "no"]);
-            if peer().is_none() {
+            if cluster.is_holdfast {
                 cluster.nodes[index].add_options(&["--cluster-secret", "a secret of these machines"]);
             }
             cluster.nodes[index].add_options(&["--cluster-announce-ip", &host.to_string()]);
@@ -141,7 +173,7 @@ impl ClusterUnderTest {
 
     /// Starts one more node, without waiting until it answers.
     pub fn add_node(&mut self, suite: Suite, options: &[&str]) {
-        self.add_stopped_node(suite, options);
+        self.add_stopped_node(&suite.program(), options);
         self.nodes.last_mut().expect("one was just added").spawn();
     }
 
@@ -159,18 +191,18 @@ impl ClusterUnderTest {
         new
     }
 
-    fn add_stopped_node(&mut self, suite: Suite, options: &[&str]) {
+    fn add_stopped_node(&mut self, program: &Peer, options: &[&str]) {
         let directory = self.directory_of(self.nodes.len());
         let timeout = NODE_TIMEOUT.as_millis().to_string();
         // When an option is given twice, the last one counts.
         let usual = ["--cluster-enabled", "yes", "--cluster-node-timeout", &timeout];
         let options = &[&usual, options].concat()[..];
-        let node = match peer() {
-            None => Node::new(suite.binary, &directory, options),
-            Some(program) => {
+        let node = match program.family {
+            Family::Holdfast => Node::of_program(&program.command(), &directory, options),
+            Family::Valkey | Family::Redis => {
                 let theirs = options.chunks_exact(2).filter(|pair| is_known_to_redis(pair[0]));
                 let options: Vec<&str> = theirs.flatten().copied().collect();
-                let mut node = Node::of_program(&[&program], &directory, &options);
+                let mut node = Node::of_program(&program.command(), &directory, &options);
                 node.add_options(&["--appendonly", "yes", "--save", "", "--enable-debug-command", "yes"]);
                 node.add_options(&["--repl-diskless-sync-delay", "0"]);
                 node
@@ -253,7 +285,7 @@ impl ClusterUnderTest {
     /// Asserts that no node has logged an error or panicked: the faults of these tests are what a cluster is
     /// made for.
     pub fn assert_no_errors_logged(&self) {
-        if peer().is_some() {
+        if !self.is_holdfast {
             return;
         }
         for (index, node) in self.nodes.iter().enumerate() {
@@ -403,7 +435,7 @@ impl ClusterUnderTest {
                 position => Some(format!("it is at {position:?}")),
             }
         });
-        if peer().is_some() {
+        if !self.is_holdfast {
             return;
         }
         let port = format!("port={},", self.nodes[replica].port);

@@ -55,6 +55,8 @@ pub enum Mix {
     All,
     /// Only masters that are cut off, for longer than a failover takes.
     Partitions,
+    /// Only masters that are killed, and stay away for longer than a failover takes.
+    Kills,
 }
 
 /// The plan of a run of this length. Faults do not overlap, and there is some quiet time between them.
@@ -81,6 +83,7 @@ pub fn plan(seed: u64, length: Duration, mix: Mix) -> Vec<Step> {
         };
         let (fault, lasts) = match mix {
             Mix::All => (fault, rng.u64(2_000..8_000)),
+            Mix::Kills => (Fault::KillMaster(shard), rng.u64(6_000..10_000)),
             Mix::Partitions => (Fault::CutOffMaster(shard), rng.u64(6_000..10_000)),
         };
         let until = at + Duration::from_millis(lasts);

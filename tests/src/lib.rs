@@ -30,6 +30,8 @@ pub mod cluster_view;
 pub mod network;
 /// Clusters of real processes, usually of six nodes.
 pub mod cluster;
+/// Measures how long a shard is without a master.
+pub mod failover_clock;
 /// A cluster that `holdfast up` runs on this machine.
 pub mod local_cluster;
 /// Runs the commands of docs/operations.md exactly as they are printed there.

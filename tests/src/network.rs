@@ -7,6 +7,7 @@
 
 use std::net::Ipv4Addr;
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, bail};
 
@@ -44,16 +45,19 @@ impl Network {
     /// # Errors
     /// When this machine or user cannot do that. Then a test is skipped.
     pub fn create() -> anyhow::Result<Self> {
+        static CREATED: AtomicUsize = AtomicUsize::new(0);
         remove_leftovers()?;
+        let number = CREATED.fetch_add(1, Ordering::Relaxed);
         let pid = std::process::id();
         let subnet = free_subnet(pid)?;
-        let mut network = Self { bridge: format!("hfb{pid}"), machines: Vec::new() };
+        let mut network = Self { bridge: format!("hfb{pid}-{number}"), machines: Vec::new() };
         let bridge = network.bridge.clone();
         run("ip", &format!("link add {bridge} type bridge"))?;
         run("ip", &format!("addr add {}/24 dev {bridge}", subnet(1)))?;
         run("ip", &format!("link set {bridge} up"))?;
         for index in 0..MACHINES {
-            let (namespace, cable) = (format!("hfm{pid}-{index}"), format!("hf{pid}-{index}"));
+            let name = format!("{pid}-{}", number * MACHINES + index);
+            let (namespace, cable) = (format!("hfm{name}"), format!("hf{name}"));
             let address = subnet(10 + index as u8);
             network.machines.push(Machine { namespace: namespace.clone(), cable: cable.clone(), address });
             run("ip", &format!("netns add {namespace}"))?;
@@ -195,7 +199,7 @@ fn remove_leftovers() -> anyhow::Result<()> {
     }
     for line in run("ip", "-o link show type bridge")?.lines() {
         let name = line.split(' ').nth(1).unwrap_or_default().trim_end_matches(':');
-        if name.strip_prefix("hfb").is_some_and(is_gone) {
+        if name.strip_prefix("hfb").and_then(|rest| rest.split('-').next()).is_some_and(is_gone) {
             remove("link", name);
         }
     }

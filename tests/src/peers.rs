@@ -43,6 +43,12 @@ pub struct Peer {
 }
 
 impl Peer {
+    /// A program that was built together with this one.
+    pub fn of_this_build(program: &str) -> Self {
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        Self { family: Family::Holdfast, version, program: program.to_owned() }
+    }
+
     /// Asks this program for its version. `None` when it cannot be started, or is no server that we know.
     pub fn at(program: impl AsRef<Path>) -> Option<Self> {
         let program = program.as_ref().to_str()?;

@@ -46,9 +46,17 @@ pub struct RecordedClients {
 impl RecordedClients {
     /// Starts `count` clients of the nodes at these addresses.
     pub fn start(addresses: &[SocketAddr], count: u32, seed: u64) -> Self {
+        Self::start_waiting(addresses, count, seed, false)
+    }
+
+    /// As [`Self::start`]. With `waits`, `WAIT 1` follows each addition to a set, and the addition counts as
+    /// acknowledged only when a replica has it.
+    pub fn start_waiting(addresses: &[SocketAddr], count: u32, seed: u64, waits: bool) -> Self {
         let observed = Arc::new(Observed::new());
-        let client =
-            |id| RecordedClient::new(id, count, addresses.to_vec(), seed ^ u64::from(id), observed.clone());
+        let client = |id| RecordedClient {
+            waits,
+            ..RecordedClient::new(id, count, addresses.to_vec(), seed ^ u64::from(id), observed.clone())
+        };
         let clients = (0..count).map(client).collect();
         Self::run(clients, addresses, observed)
     }
@@ -135,6 +143,7 @@ struct RecordedClient {
     addresses: Vec<SocketAddr>,
     asks_for_map: bool,
     only_reads: bool,
+    waits: bool,
     /// Hash tags of the keys; empty for keys without.
     tags: Vec<String>,
     asked: Instant,
@@ -155,6 +164,7 @@ impl RecordedClient {
             addresses,
             asks_for_map: id.is_multiple_of(3) && id % 5 != 4,
             only_reads: id % 5 == 4 && id != LAST,
+            waits: false,
             tags: Vec::new(),
             asked: Instant::now(),
             answered: Instant::now(),
@@ -284,8 +294,22 @@ impl RecordedClient {
     fn add(&mut self, set: &Arc<str>) {
         let (element, begun) = (self.number, self.observed.now());
         let reached = self.call(slot_of(set), &["SADD", set, &element.to_string()]);
-        let outcome = outcome_of(reached);
+        let mut outcome = outcome_of(reached);
+        if self.waits && matches!(outcome, Outcome::Answered(_)) && !self.has_reached_replica(slot_of(set)) {
+            outcome = Outcome::Unknown;
+        }
         self.observed.ledger.added(set, element, begun, self.observed.now(), &outcome);
+    }
+
+    /// Sends `WAIT 1` on the connection that has just written to this slot. On another one it says nothing.
+    fn has_reached_replica(&mut self, slot: u16) -> bool {
+        let Some(&at) = self.map.get(&slot) else { return false };
+        let Some(client) = self.connections.get_mut(&at) else { return false };
+        let reply = client.try_call(&["WAIT", "1", "500"]);
+        if reply.is_err() {
+            self.connections.remove(&at);
+        }
+        matches!(reply, Ok(Reply::Integer(1..)))
     }
 
     fn read_set(&mut self, set: &Arc<str>) {

@@ -1,8 +1,9 @@
-//! The benchmark command measures both servers in turn and prints the table. The figures are of no interest
+//! The benchmark command measures all servers in turn and prints the table. The figures are of no interest
 //! here, because the runs are far too short.
 
 use std::process::Command;
 
+use holdfast_tests::peers;
 use holdfast_tests::skip::skip_test;
 
 fn bench(options: &[&str]) -> Option<String> {
@@ -25,16 +26,32 @@ fn assert_rows(text: &str, rows: &[&str]) {
 }
 
 #[test]
-fn every_test_of_redis_benchmark_runs_on_both_servers() {
+fn every_test_of_redis_benchmark_runs_on_all_servers() {
     let directory = tempfile::tempdir().unwrap();
     let out = directory.path().join("table.md");
     let Some(text) = bench(&["--pipeline", "16", "--out", out.to_str().unwrap()]) else { return };
     assert_rows(&text, &["PING_INLINE | 16", "SET | 16", "ZPOPMIN | 16", "LRANGE_600 | 16", "MSET | 16"]);
     assert_eq!(std::fs::read_to_string(out).unwrap(), text);
+    assert_rows(&text, &["median of the tests | 16"]);
+    peers::newest().iter().for_each(|peer| assert_rows(&text, &[&format!("CPU per request: {peer}")]));
 }
 
 #[test]
-fn both_servers_can_be_measured_as_cluster_nodes() {
+fn another_build_of_holdfast_can_be_the_peer() {
+    let other = env!("CARGO_BIN_EXE_holdfast-under-test");
+    let Some(text) = bench(&["--peer", other, "--tests", "set", "--pipeline", "1"]) else { return };
+    assert_rows(&text, &["SET | 1", &format!("rate: {other} | the better")]);
+}
+
+#[test]
+fn only_the_chosen_rows_of_the_front_table_are_measured() {
+    let Some(text) = bench(&["--section", "front", "--rows", "empty", "--scale", "0.002"]) else { return };
+    assert_rows(&text, &["workload | holdfast", "… its disk space"]);
+    assert!(!text.contains("BLPOP") && !text.contains("not measured"), "{text}");
+}
+
+#[test]
+fn the_servers_can_be_measured_as_cluster_nodes() {
     let Some(text) = bench(&["--pipeline", "1", "--tests", "set,mset,lrange_100", "--cluster"]) else {
         return;
     };
@@ -45,17 +62,18 @@ fn both_servers_can_be_measured_as_cluster_nodes() {
 #[test]
 fn the_cost_of_replicated_writes_is_measured_beside_redis_with_wait() {
     let Some(text) = bench(&["--replicated", "--seconds", "1"]) else { return };
-    let rows = ["holdfast, write-ack in-sync", "holdfast, write-ack local", "redis-server"];
-    assert_rows(&text, &rows);
-    assert_rows(&text, &["redis-server, WAIT 1 after each SET"]);
+    let peer = &peers::newest()[0];
+    assert_rows(&text, &["holdfast, write-ack in-sync", "holdfast, write-ack local"]);
+    assert_rows(&text, &[&peer.to_string(), &format!("{peer}, WAIT 1 after each SET")]);
 }
 
-/// Every section, in three parts that run side by side. Most of the time they wait for redis-server, which
+/// Every section, in four parts that run side by side. Most of the time they wait for redis-server, which
 /// takes two seconds until it serves as a cluster node.
-const PARTS: [&[&str]; 3] = [
+const PARTS: [&[&str]; 4] = [
     &["single", "pipelined", "workers", "always", "always-open", "always-reads"],
     &["in-sync", "memory", "large", "restart", "checkpoint", "replica"],
     &["small", "growth", "idle", "applications", "partitioned"],
+    &["front"],
 ];
 
 fn sections_run(part: usize) {
@@ -63,7 +81,9 @@ fn sections_run(part: usize) {
     let docs = directory.path().join("docs");
     let names = PARTS[part].join(",");
     let options = ["--section", &names, "--scale", "0.002", "--docs", docs.to_str().unwrap()];
-    let Some(text) = bench(&options) else { return };
+    // The other rows of `front` run the same code with another fault, and wait for minutes.
+    let rows = ["--rows", "loss,failover,writes,memory,empty,start,reshard,blpop"];
+    let Some(text) = bench(&[&options[..], &rows].concat()) else { return };
     assert!(text.contains(" rows: ") && !text.contains("not measured"), "{text}");
     let document = std::fs::read_to_string(docs.join("performance.md")).unwrap();
     assert!(document.contains(text.trim_end()), "{document}");
@@ -89,6 +109,12 @@ fn sections_of_replicas_restart_and_checkpoint_run_at_a_tiny_size() {
 #[ignore = "takes long: .ci/long runs it"]
 fn sections_of_collections_and_connections_run_at_a_tiny_size() {
     sections_run(2);
+}
+
+#[test]
+#[ignore = "takes long: .ci/long runs it"]
+fn the_front_table_is_measured_at_a_tiny_size() {
+    sections_run(3);
 }
 
 #[test]

@@ -5,21 +5,17 @@
 //!
 //! The table of docs/safety-redis-comparison.md is made by
 //! `HOLDFAST_TEST_ROUNDS=10 cargo test -p holdfast-tests --test failover_time --
-//! --nocapture`. With `HOLDFAST_TEST_PEER=redis-server` the nodes are Redis's own.
+//! --nocapture`. With `HOLDFAST_TEST_PEER=valkey` or `redis` the nodes are that peer's.
 //! `HOLDFAST_TEST_NODE_TIMEOUT=2000` sets another node timeout.
 
-use std::time::{Duration, Instant};
-
-use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{ClusterUnderTest, Suite, peer};
+use holdfast_tests::failover_clock::{PATIENCE, time_without_master};
 
 const SUITE: Suite = Suite {
     binary: env!("CARGO_BIN_EXE_holdfast-under-test"),
     target: env!("CARGO_TARGET_TMPDIR"),
     name: "failover_time",
 };
-/// A shard that has no master after this time will not get one.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Case {
@@ -57,49 +53,11 @@ fn choose(cluster: &ClusterUnderTest, case: Case) -> Option<Vec<(usize, usize)>>
     }
 }
 
-/// Writes to the key until the node acknowledges it, and returns the time since `since`. `None` when that
-/// takes a minute.
-fn time_until_write(port: u16, key: &str, since: Instant) -> Option<Duration> {
-    let mut client = Client::connect(port).expect("the successor answers");
-    client.set_patience(PATIENCE);
-    while since.elapsed() < PATIENCE {
-        match client.try_call(&["SET", key, "written"]) {
-            Ok(reply) if reply.is_ok() => return Some(since.elapsed()),
-            Ok(_) => std::thread::sleep(Duration::from_millis(1)),
-            Err(_) => client = Client::connect(port).expect("the successor answers"),
-        }
-    }
-    None
-}
-
-/// Kills the masters, waits for all successors, and returns the longest time; `None` when one does not take
-/// over.
-fn round(cluster: &mut ClusterUnderTest, victims: &[(usize, usize)]) -> Option<Duration> {
-    for &(master, replica) in victims {
-        cluster.wait_caught_up(master, replica);
-    }
-    let keys: Vec<(u16, String)> = victims
-        .iter()
-        .map(|&(master, replica)| (cluster.nodes[replica].port, cluster.key_served_by(master, "failover")))
-        .collect();
-    let since = Instant::now();
-    victims.iter().for_each(|&(master, _)| cluster.nodes[master].signal(libc::SIGKILL));
-    let times: Vec<Option<Duration>> = std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            keys.iter().map(|(port, key)| scope.spawn(move || time_until_write(*port, key, since))).collect();
-        threads.into_iter().map(|thread| thread.join().expect("no panic")).collect()
-    });
-    victims.iter().for_each(|&(master, _)| cluster.kill9(master));
-    cluster.restart_all();
-    cluster.wait_until_whole();
-    times.into_iter().collect::<Option<Vec<_>>>()?.into_iter().max()
-}
-
 #[test]
 fn a_killed_masters_successor_acknowledges_writes_long_before_the_node_timeout() {
     let rounds = number("HOLDFAST_TEST_ROUNDS", 1);
     let timeout_ms = number("HOLDFAST_TEST_NODE_TIMEOUT", 15_000);
-    let name = peer().unwrap_or_else(|| "holdfast".to_owned());
+    let name = peer().map_or_else(|| "holdfast".to_owned(), |peer| peer.to_string());
     let mut cluster =
         ClusterUnderTest::formed(SUITE, &name, &["--cluster-node-timeout", &timeout_ms.to_string()]);
     let mut table = format!(
@@ -110,7 +68,7 @@ fn a_killed_masters_successor_acknowledges_writes_long_before_the_node_timeout()
         let (mut times, mut missing) = (Vec::new(), 0);
         for _ in 0..rounds {
             let Some(victims) = choose(&cluster, case) else { break };
-            match round(&mut cluster, &victims) {
+            match time_without_master(&mut cluster, &victims, libc::SIGKILL) {
                 Some(time) => times.push(time.as_millis() as u64),
                 None => missing += 1,
             }

@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use crate::findings::{self, Finding, Findings, Verdict};
 use crate::machine::{self, Cores};
 use crate::options::Options;
+use crate::programs::Kind;
 use crate::sections::Section;
 use crate::servers;
 
@@ -81,12 +82,13 @@ fn conditions(options: &Options, cores: &Cores, versions: &str) -> String {
         format!("\n* **scaled by {}: shorter and smaller than the goals say**", options.scale)
     };
     format!(
-        "* {}; {}\n* {versions}\n* both servers, unless a section says something else: cluster nodes that own all slots, \
-         `{}`; holdfast-server with `--io-threads 1`; 50 clients, values of 100 bytes, 1 M keys; \
+        "* {}; {}\n* {versions}\n* where a section has one peer, it is {}\n* all servers, unless a section says something else: cluster nodes that own all slots, \
+         `{}`; `--io-threads 1`; 50 clients, values of 100 bytes, 1 M keys; \
          automatic checkpoints and rewrites only where they are part of what is measured (memory, restart, bytes on disk)\n* medians of the ratios holdfast / \
-         redis-server of {} pairs of runs (smallest..largest), server by server in turn{scale}\n",
+         peer of {} rounds (smallest..largest), server by server in turn{scale}\n",
         machine::describe(),
         cores.describe(),
+        Kind::FIRST_PEER.name(),
         servers::OPTIONS.join(" ").replace("--save ", "--save \"\""),
         options.rounds,
     )

@@ -71,7 +71,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// Judges the median of `ratios` (holdfast / redis-server, one per round) by `bound`. `of` names the
+    /// Judges the median of `ratios` (holdfast / peer, one per round) by `bound`. `of` names the
     /// measured quantity, `figures` is added to the text. Without ratios the row is only reported.
     pub fn of_ratio(work: &str, of: &str, ratios: Vec<f64>, bound: Bound, figures: &str) -> Self {
         let goal = format!("{of} {}", bound.text("×"));

@@ -1,6 +1,8 @@
 //! Reads CPU cores, process times, memory and disk writes from Linux, and pins processes to cores.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
@@ -8,6 +10,8 @@ use anyhow::{Context as _, Result, ensure};
 /// The core of the servers and the core of the load generator; `None` when they cannot have different cores.
 pub struct Cores {
     pinned: Option<(u32, u32)>,
+    /// All cores that this process could use at its start, as taskset takes them.
+    allowed: String,
 }
 
 impl Cores {
@@ -17,31 +21,28 @@ impl Cores {
         let asked =
             Command::new("taskset").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
         let has_taskset = asked.is_ok_and(|status| status.success());
-        let allowed = status_line("Cpus_allowed_list").map(|list| cores_of(&list)).unwrap_or_default();
-        match allowed.as_slice() {
-            [server, load, ..] if has_taskset => Self { pinned: Some((*server, *load)) },
-            _ => Self { pinned: None },
-        }
+        let allowed = status_line("Cpus_allowed_list").unwrap_or_default();
+        let pinned = match cores_of(&allowed).as_slice() {
+            [server, load, ..] if has_taskset => Some((*server, *load)),
+            _ => None,
+        };
+        Self { pinned, allowed }
     }
 
-    /// A command that runs the program on the core of the servers.
-    pub fn server_command(&self, program: &str) -> Command {
-        self.command(self.pinned.map(|(server, _)| server), program)
-    }
-
-    /// A command that runs the program on the core of the load.
-    pub fn load_command(&self, program: &str) -> Command {
-        self.command(self.pinned.map(|(_, load)| load), program)
+    /// These cores as taskset takes them; `None` when nothing is pinned.
+    fn list(&self, core: CoreChoice) -> Option<String> {
+        let (server, load) = self.pinned?;
+        Some(match core {
+            CoreChoice::ServerCore => server.to_string(),
+            CoreChoice::LoadCore => load.to_string(),
+            CoreChoice::BothCores => format!("{server},{load}"),
+            CoreChoice::AllCores => self.allowed.clone(),
+        })
     }
 
     /// A command that runs the program on this choice of cores.
     pub fn command_at(&self, core: CoreChoice, program: &str) -> Command {
-        match (core, self.pinned) {
-            (CoreChoice::ServerCore, _) => self.server_command(program),
-            (CoreChoice::LoadCore, _) => self.load_command(program),
-            (CoreChoice::BothCores, Some((server, load))) => on_cores(&format!("{server},{load}"), program),
-            (CoreChoice::BothCores, None) => Command::new(program),
-        }
+        self.list(core).map_or_else(|| Command::new(program), |list| on_cores(&list, program))
     }
 
     /// Moves this process to these cores, with all its threads and the programs that it starts later.
@@ -49,27 +50,17 @@ impl Cores {
     /// # Errors
     /// When taskset fails.
     pub fn pin_this_process(&self, core: CoreChoice) -> Result<()> {
-        let Some((server, load)) = self.pinned else { return Ok(()) };
-        let list = match core {
-            CoreChoice::ServerCore => server.to_string(),
-            CoreChoice::LoadCore => load.to_string(),
-            CoreChoice::BothCores => format!("{server},{load}"),
-        };
+        let Some(list) = self.list(core) else { return Ok(()) };
         let pid = std::process::id().to_string();
         let output = Command::new("taskset").args(["-a", "-p", "-c", &list, &pid]).output()?;
         ensure!(output.status.success(), "taskset: {}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     }
 
-    fn command(&self, core: Option<u32>, program: &str) -> Command {
-        let Some(core) = core else { return Command::new(program) };
-        on_cores(&core.to_string(), program)
-    }
-
     /// How processes are pinned, in words for the report.
     pub fn describe(&self) -> String {
         match self.pinned {
-            Some((server, load)) => format!("both servers on core {server}, redis-benchmark on core {load}"),
+            Some((server, load)) => format!("servers on core {server}, the load on core {load}"),
             None => "not pinned to cores (taskset or a second core is missing)".to_owned(),
         }
     }
@@ -84,6 +75,8 @@ pub enum CoreChoice {
     LoadCore,
     /// On either of the two cores; the scheduler chooses.
     BothCores,
+    /// On any core of the machine.
+    AllCores,
 }
 
 fn on_cores(list: &str, program: &str) -> Command {
@@ -110,8 +103,40 @@ fn cores_of(list: &str) -> Vec<u32> {
 ///
 /// # Errors
 /// When the process has ended.
+#[expect(unsafe_code, reason = "/proc counts in ticks of 10 ms, and a pipelined run takes only some twenty")]
 pub fn cpu_seconds(pid: u32) -> Result<f64> {
-    seconds_in(&format!("/proc/{pid}/stat"), UTIME)
+    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: both calls write only through their pointers, which point to local variables.
+    let has_worked = unsafe {
+        libc::clock_getcpuclockid(pid as libc::pid_t, &raw mut clock) == 0
+            && libc::clock_gettime(clock, &raw mut time) == 0
+    };
+    ensure!(has_worked, "process {pid} has no CPU clock (has it ended?)");
+    Ok(time.tv_sec as f64 + time.tv_nsec as f64 / 1e9)
+}
+
+/// Context switches, voluntary or not, of the threads that the process has now.
+///
+/// # Errors
+/// When the process has ended.
+pub fn context_switches(pid: u32) -> Result<u64> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).context("the server has ended")?;
+    // A thread that has ended in the meantime has no status.
+    let texts = threads.flatten().filter_map(|thread| fs::read_to_string(thread.path().join("status")).ok());
+    let count = |line: &str| line.split_once("voluntary_ctxt_switches:")?.1.trim().parse::<u64>().ok();
+    Ok(texts.map(|text| text.lines().filter_map(count).sum::<u64>()).sum())
+}
+
+/// Bytes of the disk that this file takes, or this directory with all that it contains.
+///
+/// # Errors
+/// When a file cannot be looked at.
+pub fn disk_bytes(path: &Path) -> Result<u64> {
+    let file = path.symlink_metadata()?;
+    if !file.is_dir() {
+        return Ok(file.blocks() * 512);
+    }
+    fs::read_dir(path)?.map(|entry| disk_bytes(&entry?.path())).sum()
 }
 
 /// Seconds of CPU time, user and system, of the child processes that have ended and that this process has
@@ -131,7 +156,6 @@ fn seconds_in(path: &str, first: usize) -> Result<f64> {
     Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
-const UTIME: usize = 14;
 const CUTIME: usize = 16;
 
 /// The sum of field `first` and the next one. Field 2, the program's name in brackets, may contain spaces and
@@ -198,7 +222,7 @@ pub fn describe() -> String {
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     format!(
-        "{}, {cores} cores, Linux {}, load average at the end {}",
+        "{}, {cores} cores, Linux {}, load average {}",
         model.unwrap_or("unknown processor"),
         kernel.trim(),
         load.split(' ').next().unwrap_or("unknown"),
@@ -214,9 +238,11 @@ mod tests {
         assert_eq!(cores_of("0-2,5"), [0, 1, 2, 5]);
         assert_eq!(cores_of("7"), [7]);
         let stat = "42 (a) (b) S 1 42 42 0 -1 4194560 1 0 0 0 123 77 5 6 20 0 1 0 5 6 7";
-        assert_eq!((cpu_ticks(stat, UTIME), cpu_ticks(stat, CUTIME)), (Some(200), Some(11)));
+        assert_eq!(cpu_ticks(stat, CUTIME), Some(11));
         assert!(cpu_seconds_of_ended_children().unwrap() >= 0.0);
-        assert!(cpu_seconds(std::process::id()).unwrap() >= 0.0);
+        assert!(cpu_seconds(std::process::id()).unwrap() > 0.0);
+        std::thread::sleep(std::time::Duration::from_millis(1));
+        assert!(context_switches(std::process::id()).unwrap() > 0);
         assert!(status_kib(std::process::id(), "VmRSS").unwrap() > 100);
         assert!(
             status_kib(std::process::id(), "VmHWM").unwrap()

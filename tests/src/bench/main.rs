@@ -1,14 +1,14 @@
-//! `holdfast-bench`: puts the same load on holdfast-server and redis-server, in turn and with the same
-//! options, and reports the ratios.
+//! `holdfast-bench`: puts the same load on holdfast and its peers, in turn and with the same options, and
+//! reports the ratios. The peers are Valkey and the newest Redis, or those of `--peer`.
 //!
 //! * `cargo run --profile dist -p holdfast-tests --bin holdfast-bench --
 //!   --all`: measures every row of the table in docs/performance.md against its goal, in about 25 minutes,
 //!   and writes that document. `--section NAME` measures only one section of it.
 //! * Without these options: only redis-benchmark's tests, by default all of its default list.
 //!
-//! Both servers run all the time. Each round measures every test on one server and then on the other; the
-//! order changes from round to round. So the two measurements of a pair are moments apart, and the noise of a
-//! busy machine mostly hits both. Modules in layer order, lowest first.
+//! All servers run all the time. Each round measures every test on one server after the other; the order
+//! changes from round to round. So the measurements of a test are moments apart, and the noise of a busy
+//! machine mostly hits all. Modules in layer order, lowest first.
 
 /// The command line.
 mod options;
@@ -16,10 +16,14 @@ mod options;
 mod statistics;
 /// CPU cores, process times and memory, as Linux reports them.
 mod machine;
-/// The two servers as real processes.
+/// The programs that are measured.
+mod programs;
+/// The servers as real processes.
 mod servers;
 /// One test on one server: redis-benchmark's rate, the server's CPU time.
 mod measure;
+/// The result of a section: rows with a verdict against their goals.
+mod findings;
 /// The table of redis-benchmark's tests.
 mod report;
 /// `--moves`: what clients see while slots move.
@@ -28,8 +32,6 @@ mod moves;
 mod replicated;
 /// Our own load generator: closed and open loop.
 mod load_generator;
-/// The result of a section: rows with a verdict against their goals.
-mod findings;
 /// Plots as SVG.
 mod plots;
 /// The sections of `--all`.
@@ -37,7 +39,7 @@ mod sections;
 /// The report of all sections, and the document that it is written to.
 mod document;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
@@ -46,11 +48,10 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::document::Chapter;
 use crate::machine::{CoreChoice, Cores};
-use crate::measure::{Pair, Sample, Test};
 use crate::options::Options;
-use crate::report::Row;
+use crate::programs::Kind;
 use crate::sections::context::SectionContext;
-use crate::servers::{Kind, Launch, Server};
+use crate::servers::{Launch, Server};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -72,6 +73,7 @@ fn main() -> ExitCode {
 }
 
 fn run(options: &Options) -> Result<()> {
+    programs::choose(&options.peer)?;
     if options.all || !options.section.is_empty() {
         return run_sections(options);
     }
@@ -83,34 +85,34 @@ fn run(options: &Options) -> Result<()> {
         let directory = tempfile::tempdir().context("cannot make a temporary directory")?;
         return publish(options, &moves::run(options, directory.path())?);
     }
-    let tests = measure::chosen(&options.tests)?;
+    run_standard_tests(options)
+}
+
+/// Runs redis-benchmark's tests, and prints the table of each pipeline depth when it is complete.
+fn run_standard_tests(options: &Options) -> Result<()> {
     let cores = Cores::choose();
     let directory = tempfile::tempdir().context("cannot make a temporary directory")?;
     let start = |kind| {
-        let launch = Launch { cluster: options.cluster, ..Launch::of(kind) };
+        // A peer rewrites its log in a child process, whose CPU time would not be counted.
+        let launch = Launch { cluster: options.cluster, ..Launch::of(kind).without_rewrites() };
         Server::start(&launch, directory.path(), &cores)
     };
-    let servers = [start(Kind::Holdfast)?, start(Kind::Redis)?];
-    let steps = options.pipeline.len() * usize::from(options.rounds) * tests.len() * servers.len();
-    let progress = progress_bar(steps as u64);
-    let mut rows = Vec::new();
+    let servers = Kind::all().into_iter().map(start).collect::<Result<Vec<_>>>()?;
+    let progress = progress_bar((options.pipeline.len() * usize::from(options.rounds)) as u64);
+    let mut text = report::conditions(options, &cores);
+    progress.suspend(|| print!("{text}"));
     for &pipeline in &options.pipeline {
-        let mut pairs: Vec<Vec<Pair>> = tests.iter().map(|_| Vec::new()).collect();
-        for round in 0..usize::from(options.rounds) {
-            servers.iter().try_for_each(Server::empty)?;
-            for (test, pairs) in tests.iter().zip(&mut pairs) {
-                progress.set_message(format!("P={pipeline} round {} {}", round + 1, test.name));
-                pairs.push(measure_pair(&servers, test, pipeline, round, options, &cores, &progress)?);
-            }
-        }
-        rows.extend(tests.iter().zip(pairs).map(|(test, pairs)| Row {
-            test: test.name.to_owned(),
-            pipeline,
-            pairs,
-        }));
+        let rows = measure::in_turn(&servers, pipeline, options, &cores, |round| {
+            progress.set_message(format!("P={pipeline} round {}", round + 1));
+            progress.inc(1);
+            servers.iter().try_for_each(Server::empty)
+        })?;
+        let tables = report::markdown(&rows);
+        progress.suspend(|| print!("{tables}"));
+        text.push_str(&tables);
     }
     progress.finish_and_clear();
-    publish(options, &report::markdown(options, &cores, &servers, &rows))
+    write_out(options, &text)
 }
 
 /// Measures the sections of `--all` or `--section`. When one fails, the report says so and the next one runs.
@@ -121,8 +123,9 @@ fn run_sections(options: &Options) -> Result<()> {
     let cores = Cores::choose();
     cores.pin_this_process(CoreChoice::LoadCore)?;
     let directory = tempfile::tempdir().context("cannot make a temporary directory")?;
-    let versions = versions(directory.path(), &cores)?;
+    let versions = programs::versions();
     let context = SectionContext::new(options, &cores, directory.path());
+    context.announce(&versions);
     let mut chapters = Vec::new();
     for section in sections {
         context.announce(&format!("section {}: {}", section.name, section.title));
@@ -147,51 +150,17 @@ fn run_sections(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// The versions of the measured programs, for the report.
-fn versions(below: &Path, cores: &Cores) -> Result<String> {
-    let version = |kind| -> Result<String> {
-        let launch = Launch { cluster: false, ..Launch::of(kind) };
-        Ok(Server::start(&launch, below, cores)?.version.clone())
-    };
-    let (holdfast, redis) = (version(Kind::Holdfast)?, version(Kind::Redis)?);
-    let build = match servers::other_build() {
-        Some(path) => format!("the build in {}", path.display()),
-        None if cfg!(debug_assertions) => "**debug build: the figures mean nothing**".to_owned(),
-        None => "release build".to_owned(),
-    };
-    let load = servers::load_version();
-    Ok(format!("holdfast-server {holdfast} ({build}), redis-server {redis}, {load}"))
-}
-
 /// Prints the text, and writes it to the file of `--out`, if that is given.
 fn publish(options: &Options, text: &str) -> Result<()> {
     print!("{text}");
+    write_out(options, text)
+}
+
+fn write_out(options: &Options, text: &str) -> Result<()> {
     if let Some(path) = &options.out {
         std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(())
-}
-
-/// Runs one test on both servers. The order alternates from round to round.
-fn measure_pair(
-    servers: &[Server; 2],
-    test: &Test,
-    pipeline: u32,
-    round: usize,
-    options: &Options,
-    cores: &Cores,
-    progress: &ProgressBar,
-) -> Result<Pair> {
-    let mut samples = [Sample::default(); 2];
-    for step in 0..servers.len() {
-        let index = (step + round) % servers.len();
-        let sample = measure::run(&servers[index], test, pipeline, options, cores);
-        samples[index] =
-            sample.with_context(|| format!("{} on {}", test.name, servers[index].kind.name()))?;
-        progress.inc(1);
-    }
-    let [holdfast, redis] = samples;
-    Ok(Pair { holdfast, redis })
 }
 
 /// A progress bar on standard error; hidden when that is not a terminal.

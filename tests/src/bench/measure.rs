@@ -7,11 +7,26 @@ use crate::options::Options;
 use crate::servers::{RANGE_LIST, Server};
 
 /// A test of redis-benchmark.
-pub struct Test {
+struct Test {
     /// Its name in redis-benchmark.
-    pub name: &'static str,
+    name: &'static str,
     /// The command to send instead of redis-benchmark's own test; empty to run its own test.
     command: &'static [&'static str],
+}
+
+impl Test {
+    /// The requests of a run, where SET without a pipeline gets `usual`. So all runs take about as long.
+    fn requests(&self, usual: u64, pipeline: u32) -> u64 {
+        let [single, pipelined] = match self.name {
+            "lrange_100" => [50, 100],
+            "lrange_300" | "lrange_500" | "lrange_600" => [20, 20],
+            "mset" => [40, 60],
+            _ => [100, 400],
+        };
+        let percent = if pipeline == 1 { single } else { pipelined };
+        // redis-benchmark measures whole milliseconds, and gives no rate for a shorter run.
+        (usual * percent / 100).max(400)
+    }
 }
 
 /// redis-benchmark's default list, in its order: some tests pop what earlier ones pushed.
@@ -41,7 +56,7 @@ const TESTS: &[Test] = &[
 ///
 /// # Errors
 /// When a name is not in the list.
-pub fn chosen(names: &[String]) -> Result<Vec<&'static Test>> {
+fn chosen(names: &[String]) -> Result<Vec<&'static Test>> {
     let is_called = |test: &Test, name: &str| test.name.eq_ignore_ascii_case(name);
     if let Some(unknown) = names.iter().find(|name| !TESTS.iter().any(|test| is_called(test, name))) {
         let known: Vec<&str> = TESTS.iter().map(|test| test.name).collect();
@@ -63,49 +78,58 @@ pub struct Sample {
     pub load_busy: f64,
 }
 
-/// The same test on both servers, one after the other.
-pub struct Pair {
-    /// holdfast-server.
-    pub holdfast: Sample,
-    /// redis-server.
-    pub redis: Sample,
+/// A test's results.
+pub struct Row {
+    /// The test.
+    pub test: String,
+    /// Requests sent at once.
+    pub pipeline: u32,
+    /// For each round, a sample of each server: holdfast's, then those of the peers.
+    pub rounds: Vec<Vec<Sample>>,
 }
 
-impl Pair {
-    /// Rate of holdfast / rate of redis-server. Larger is better.
-    pub fn rate_ratio(&self) -> f64 {
-        self.holdfast.rate / self.redis.rate
-    }
-
-    /// CPU time per request, holdfast / redis-server. Smaller is better. `None` when a run was too short for
-    /// the kernel's clock ticks.
-    pub fn cpu_ratio(&self) -> Option<f64> {
-        (self.holdfast.cpu_us > 0.0 && self.redis.cpu_us > 0.0)
-            .then(|| self.holdfast.cpu_us / self.redis.cpu_us)
-    }
-}
-
-/// Runs redis-benchmark once, on the core of the load.
+/// Runs the tests of the options on these servers, for all rounds. Each test runs on one server after the
+/// other, and the order changes from round to round. `prepare` is called before each round, with its number.
 ///
 /// # Errors
-/// When redis-benchmark fails or prints no rate.
-pub fn run(server: &Server, test: &Test, pipeline: u32, options: &Options, cores: &Cores) -> Result<Sample> {
-    run_at(CoreChoice::LoadCore, server, test, pipeline, options, cores)
-}
-
-/// Runs redis-benchmark once, on this choice of cores.
-///
-/// # Errors
-/// When redis-benchmark fails or prints no rate.
-pub fn run_at(
-    core: CoreChoice,
-    server: &Server,
-    test: &Test,
+/// When `prepare`, a server or redis-benchmark fails.
+pub fn in_turn(
+    servers: &[Server],
     pipeline: u32,
     options: &Options,
     cores: &Cores,
-) -> Result<Sample> {
-    let mut command = cores.command_at(core, "redis-benchmark");
+    mut prepare: impl FnMut(usize) -> Result<()>,
+) -> Result<Vec<Row>> {
+    let tests = chosen(&options.tests)?;
+    let row = |test: &&Test| Row { test: test.name.to_owned(), pipeline, rounds: Vec::new() };
+    let mut rows: Vec<Row> = tests.iter().map(row).collect();
+    for round in 0..usize::from(options.rounds) {
+        prepare(round)?;
+        for (test, row) in tests.iter().zip(&mut rows) {
+            let options = Options { requests: test.requests(options.requests, pipeline), ..options.clone() };
+            row.rounds.push(one_round(servers, round, |server| {
+                let sample = run(server, test, pipeline, &options, cores);
+                sample.with_context(|| format!("{} on {}", test.name, server.kind.name()))
+            })?);
+        }
+    }
+    Ok(rows)
+}
+
+/// Measures each of these once. Each round begins with another one, but the results are in their order.
+///
+/// # Errors
+/// The first error of `measure`.
+pub fn one_round<S, T>(all: &[S], round: usize, measure: impl FnMut(&S) -> Result<T>) -> Result<Vec<T>> {
+    let (later, first) = all.split_at(round % all.len());
+    let mut results = first.iter().chain(later).map(measure).collect::<Result<Vec<T>>>()?;
+    results.rotate_right(later.len());
+    Ok(results)
+}
+
+/// Runs redis-benchmark once, on the core of the load.
+fn run(server: &Server, test: &Test, pipeline: u32, options: &Options, cores: &Cores) -> Result<Sample> {
+    let mut command = cores.command_at(CoreChoice::LoadCore, "redis-benchmark");
     let port = server.port.to_string();
     command.args(["-h", "127.0.0.1", "-p", &port, "--csv"]).args(options.load_options(pipeline));
     if test.name == "mset" && options.cluster {
@@ -157,6 +181,16 @@ mod tests {
         assert_eq!(rate_of(text), Some(123_456.78));
         assert_eq!(rate_of("\"test\",\"rps\"\n"), None);
         assert_eq!(rate_of(""), None);
+    }
+
+    #[test]
+    fn each_round_begins_with_another_server_and_keeps_the_order_of_results() {
+        let mut order = Vec::new();
+        let results = one_round(&[0, 1, 2], 4, |&server| {
+            order.push(server);
+            Ok(server)
+        });
+        assert_eq!((results.unwrap(), order), (vec![0, 1, 2], vec![1, 2, 0]));
     }
 
     #[test]

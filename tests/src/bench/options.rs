@@ -4,16 +4,21 @@ use std::path::PathBuf;
 
 use clap::Parser;
 
-/// Runs redis-benchmark against holdfast-server and redis-server in turn and prints the ratios of rate and of
+/// Runs redis-benchmark against holdfast and its peers in turn and prints the ratios of rate and of
 /// server CPU per request
 #[derive(Clone, Parser)]
 #[command(name = "holdfast-bench", max_term_width = 100)]
 pub struct Options {
-    /// Pairs of runs per test; the table shows the median of their ratios
+    /// A server to compare with: valkey, redis, or the path of a program, which may be another build of
+    /// holdfast. Repeat it for several; default: Valkey and the newest Redis. Sections other than single,
+    /// pipelined, workers and front use only the first
+    #[arg(long)]
+    pub peer: Vec<String>,
+    /// Runs of each server per test; the table shows the median of their ratios
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     pub rounds: u16,
-    /// Requests per run
-    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1..))]
+    /// Requests per run; four times as many in a pipeline, and fewer for LRANGE and MSET
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub requests: u64,
     /// Connections
     #[arg(long, default_value_t = 50)]
@@ -30,15 +35,15 @@ pub struct Options {
     /// Bytes of a value
     #[arg(long, default_value_t = 100)]
     pub value_size: u64,
-    /// Run both servers as cluster nodes that own all slots
+    /// Run the servers as cluster nodes that own all slots
     #[arg(long)]
     pub cluster: bool,
     /// Instead, measure SETs to a master with a replica: holdfast with write-ack in-sync and local,
-    /// redis-server with and without WAIT 1
+    /// the first peer with and without WAIT 1
     #[arg(long)]
     pub replicated: bool,
     /// Instead, measure what clients see while a third of the slots moves to another master, on holdfast and
-    /// on redis-server
+    /// on its peers
     #[arg(long)]
     pub moves: bool,
     /// Seconds of each run of --replicated, and of the measurement that --moves makes before slots move
@@ -51,6 +56,9 @@ pub struct Options {
     /// Measure only these sections of --all, separated by commas, and print the report
     #[arg(long, value_delimiter = ',')]
     pub section: Vec<String>,
+    /// Measure only these rows of the section front, separated by commas
+    #[arg(long, value_delimiter = ',')]
+    pub rows: Vec<String>,
     /// Directory of performance.md; --all writes there (default: docs), --section only when this option is
     /// given
     #[arg(long)]
@@ -68,7 +76,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The options of redis-benchmark, the same for both servers.
+    /// The options of redis-benchmark, the same for all servers.
     pub fn load_options(&self, pipeline: u32) -> Vec<String> {
         let mut words = vec![
             "-n".to_owned(),

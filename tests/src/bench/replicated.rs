@@ -1,6 +1,6 @@
 //! `--replicated`: measures what it costs to acknowledge a write only when two nodes have it. SETs go to a
 //! master with one replica, both on this machine: holdfast with `write-ack in-sync` and with `local`,
-//! redis-server without and with a `WAIT 1 0` after each SET (in the same packet). The order changes from
+//! the first peer without and with a `WAIT 1 0` after each SET (in the same packet). The order changes from
 //! round to round.
 
 use std::fmt::Write as _;
@@ -13,7 +13,8 @@ use holdfast_tests::process::Node;
 
 use crate::machine;
 use crate::options::Options;
-use crate::servers::{NODE_VERB, OPTIONS};
+use crate::programs::{self, Kind};
+use crate::servers::OPTIONS;
 use crate::statistics::Spread;
 
 /// How long a master and its replica may take until writes are replicated.
@@ -21,7 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A master and its replica. With `waits`, a WAIT follows each SET.
 struct Shard {
-    name: &'static str,
+    name: String,
     nodes: [Node; 2],
     waits: bool,
 }
@@ -38,37 +39,32 @@ struct Sample {
 /// # Errors
 /// When a server is not installed or does not serve.
 pub fn run(options: &Options, below: &Path) -> Result<String> {
-    let myself = std::env::current_exe().context("cannot find my own binary")?;
-    let myself = myself.to_str().context("the path of this binary is not UTF-8")?;
-    let holdfast = |name, ack| Shard::start(name, &[myself, NODE_VERB], below, &["--write-ack", ack], false);
+    let (ours, peer) = (Kind::Holdfast.program().command(), Kind::FIRST_PEER);
+    ensure!(!peer.is_holdfast(), "--replicated compares with Valkey or Redis");
+    let holdfast = |name, ack| Shard::start(name, &ours, below, &["--write-ack", ack], false);
     let redis = |name, waits| {
-        Shard::start(name, &["redis-server"], below, &["--repl-diskless-sync-delay", "0"], waits)
+        Shard::start(name, &peer.program().command(), below, &["--repl-diskless-sync-delay", "0"], waits)
     };
+    let waiting = format!("{}, WAIT 1 after each SET", peer.name());
     let shards = [
         holdfast("holdfast, write-ack in-sync", "in-sync")?,
         holdfast("holdfast, write-ack local", "local")?,
-        redis("redis-server", false)?,
-        redis("redis-server, WAIT 1 after each SET", true)?,
+        redis(peer.name(), false)?,
+        redis(&waiting, true)?,
     ];
     let mut samples: Vec<Vec<Sample>> = shards.iter().map(|_| Vec::new()).collect();
     for round in 0..usize::from(options.rounds) {
         for step in 0..shards.len() {
             let index = (step + round) % shards.len();
             let sample = shards[index].measure(options);
-            samples[index].push(sample.with_context(|| shards[index].name.to_owned())?);
+            samples[index].push(sample.with_context(|| shards[index].name.clone())?);
         }
     }
     Ok(markdown(options, &shards, &samples))
 }
 
 impl Shard {
-    fn start(
-        name: &'static str,
-        program: &[&str],
-        below: &Path,
-        options: &[&str],
-        waits: bool,
-    ) -> Result<Self> {
+    fn start(name: &str, program: &[&str], below: &Path, options: &[&str], waits: bool) -> Result<Self> {
         let node = |role: &str| {
             let mut node = Node::of_program(program, &below.join(format!("{name} {role}")), options);
             node.add_options(OPTIONS);
@@ -105,7 +101,7 @@ impl Shard {
             let is_served = ask(0, &["SET", "ready", "yes"])?.is_ok();
             let info = ask(0, &["INFO", "replication"])?.text();
             if is_served && info.contains("state=online") && (!is_in_sync || info.contains("in_sync=1")) {
-                return Ok(Self { name, nodes, waits });
+                return Ok(Self { name: name.to_owned(), nodes, waits });
             }
             ensure!(Instant::now() < deadline, "{name}: the replica does not follow: {info}");
             std::thread::sleep(Duration::from_millis(100));
@@ -158,8 +154,7 @@ impl Shard {
 }
 
 fn markdown(options: &Options, shards: &[Shard], samples: &[Vec<Sample>]) -> String {
-    let profile =
-        if cfg!(debug_assertions) { "**debug build: the figures mean nothing**" } else { "release build" };
+    let profile = programs::versions();
     let mut text = format!(
         "* machine: {}\n* {profile}; one master and one replica on this machine, as cluster nodes, `{}`; {} clients, one write of {} \
          bytes at a time each, {} s a run, medians of {} rounds (smallest..largest); the ratio is that of a round's two rates\n\n",

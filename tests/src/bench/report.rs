@@ -1,120 +1,192 @@
-//! The table of redis-benchmark's tests, in Markdown: medians of the pairs' ratios, with the smallest and the
-//! largest.
+//! The tables of redis-benchmark's tests, in Markdown: holdfast's ratios to each peer and to the better one,
+//! and how they compare with the goals.
 
-use std::fmt::Write as _;
-
+use crate::findings::{self, Bound, Finding, Findings, Verdict};
 use crate::machine::{self, Cores};
-use crate::measure::Pair;
+use crate::measure::{Row, Sample};
 use crate::options::Options;
-use crate::servers::{self, Server};
-use crate::statistics::Spread;
+use crate::programs::{self, Kind};
+use crate::servers;
+use crate::statistics::{Spread, median};
 
-/// A line of the table.
-pub struct Row {
-    /// The test.
-    pub test: String,
-    /// Requests sent at once.
-    pub pipeline: u32,
-    /// The measurements, one pair per round.
-    pub pairs: Vec<Pair>,
+/// A figure of a run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Figure {
+    /// Requests per second. Higher is better.
+    Rate,
+    /// The server's CPU time per request. Lower is better.
+    Cpu,
 }
 
-/// The whole report: conditions and table.
-pub fn markdown(options: &Options, cores: &Cores, servers: &[Server; 2], rows: &[Row]) -> String {
-    let mut text = format!(
-        "Ratios are holdfast / redis-server, medians of {} pairs of runs with (smallest..largest): of the rate (higher is better) \
-         and of the server's CPU time per request (lower is better).\n\n",
-        options.rounds
-    );
-    let profile =
-        if cfg!(debug_assertions) { "**debug build: the figures mean nothing**" } else { "release build" };
+impl Figure {
+    /// Its name in reports.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Rate => "rate",
+            Self::Cpu => "CPU per request",
+        }
+    }
+
+    fn of(self, sample: &Sample) -> f64 {
+        match self {
+            Self::Rate => sample.rate,
+            Self::Cpu => sample.cpu_us,
+        }
+    }
+
+    /// A number that is the larger, the worse this ratio is for holdfast.
+    fn badness(self, ratio: f64) -> f64 {
+        if self == Self::Rate { -ratio } else { ratio }
+    }
+
+    /// The ratios holdfast / peer of a test's rounds. `peer` is the index of its samples.
+    fn ratios(self, row: &Row, peer: usize) -> Spread {
+        let ratios = row.rounds.iter().map(|round| self.of(&round[0]) / self.of(&round[peer]));
+        Spread::of(ratios.collect()).expect("there is at least one round")
+    }
+
+    /// The median ratio to the peer that is best in this test. The best run of each round would favour the
+    /// peers, because they have more tries.
+    pub fn to_better(self, row: &Row) -> f64 {
+        let medians = (1..row.rounds[0].len()).map(|peer| self.ratios(row, peer).median);
+        medians.max_by(|a, b| self.badness(*a).total_cmp(&self.badness(*b))).expect("there is a peer")
+    }
+
+    /// The median of these tests' ratios, and the worst test.
+    fn summary(self, rows: &[Row], ratio: impl Fn(&Row) -> f64) -> String {
+        let worst = rows.iter().max_by(|a, b| self.badness(ratio(a)).total_cmp(&self.badness(ratio(b))));
+        let worst = worst.expect("there is a test");
+        let middle = median(rows.iter().map(&ratio));
+        format!("**{middle:.2}**, worst {} {:.2}", worst.test.to_uppercase(), ratio(worst))
+    }
+}
+
+/// The conditions of a run without sections.
+pub fn conditions(options: &Options, cores: &Cores) -> String {
     let mode = if options.cluster { "cluster nodes that own all slots" } else { "standalone" };
-    let lines = [
-        format!("machine: {}; {}", machine::describe(), cores.describe()),
-        format!(
-            "holdfast-server {} ({profile}, `--io-threads 1`), redis-server {}, {}",
-            servers[0].version,
-            servers[1].version,
-            servers::load_version()
-        ),
-        format!("both servers: {mode}, `{}`", servers::OPTIONS.join(" ").replace("--save ", "--save \"\"")),
-        format!("redis-benchmark: `{}`", options.load_options(0).join(" ").replace("-P 0", "-P …")),
-    ];
-    for line in lines {
-        text.push_str("* ");
-        text.push_str(&line);
-        text.push('\n');
-    }
-    text.push('\n');
-    text.push_str(&table(rows));
-    text
-}
-
-/// The table alone.
-pub fn table(rows: &[Row]) -> String {
-    let mut text = String::new();
-    text.push_str(
-        "| test | P | rate | CPU per request | requests/s: holdfast | redis | CPU µs: holdfast | redis | load busy: holdfast | redis |\n",
-    );
-    text.push_str("|---|---|---|---|---|---|---|---|---|---|\n");
-    for row in rows {
-        text.push_str(&line(row));
-    }
-    text
-}
-
-fn line(row: &Row) -> String {
-    let of = |value: &dyn Fn(&Pair) -> f64| Spread::of(row.pairs.iter().map(value).collect());
-    let rate = of(&|pair| pair.rate_ratio());
-    let cpu = Spread::of(row.pairs.iter().filter_map(Pair::cpu_ratio).collect());
-    let mut text =
-        format!("| {} | {} | {} | {} |", row.test.to_uppercase(), row.pipeline, show(rate), show(cpu));
-    let median = |value: &dyn Fn(&Pair) -> f64| of(value).map_or(f64::NAN, |spread| spread.median);
-    writeln!(
-        text,
-        " {:.0} | {:.0} | {:.2} | {:.2} | {:.0} % | {:.0} % |",
-        median(&|pair| pair.holdfast.rate),
-        median(&|pair| pair.redis.rate),
-        median(&|pair| pair.holdfast.cpu_us),
-        median(&|pair| pair.redis.cpu_us),
-        100.0 * median(&|pair| pair.holdfast.load_busy),
-        100.0 * median(&|pair| pair.redis.load_busy),
+    format!(
+        "* machine: {}; {}\n* {}\n* all servers: {mode}, `--io-threads 1 {}`, no automatic checkpoints or rewrites\n\
+         * redis-benchmark: `{}`; four times as many requests in a pipeline, and fewer for LRANGE and MSET\n",
+        machine::describe(),
+        cores.describe(),
+        programs::versions(),
+        servers::OPTIONS.join(" ").replace("--save ", "--save \"\""),
+        options.load_options(0).join(" ").replace("-P 0", "-P …"),
     )
-    .expect("writing to a String cannot fail");
-    text
 }
 
-fn show(spread: Option<Spread>) -> String {
-    spread.map_or_else(|| "too short to tell".to_owned(), |spread| spread.to_string())
+/// The report of one pipeline depth in a run without sections.
+pub fn markdown(rows: &[Row]) -> String {
+    let findings = findings(rows);
+    let goals = if findings.rows.is_empty() { String::new() } else { findings::table(&findings.rows) };
+    format!("\n### P={}\n\n{}{goals}", rows[0].pipeline, findings.details)
+}
+
+/// The tables and the goals of the tests of one pipeline depth.
+pub fn findings(rows: &[Row]) -> Findings {
+    let mut findings = Findings { rows: goals(rows), ..Findings::default() };
+    findings.paragraph(&format!(
+        "Ratios are holdfast / peer, medians of {} rounds with (smallest..largest): of the rate (higher is better) and of the server's CPU \
+         time per request (lower is better). The better peer is chosen for each test and figure. The last three columns have holdfast \
+         first, then the peers. Where the load is busy nearly all the time, the rate is redis-benchmark's limit and not the server's.",
+        rows[0].rounds.len()
+    ));
+    let peers = &Kind::all()[1..];
+    let (mut heads, mut summary) = (vec!["test".to_owned(), "P".to_owned()], Vec::new());
+    for figure in [Figure::Rate, Figure::Cpu] {
+        heads.extend(peers.iter().map(|peer| format!("{}: {}", figure.name(), peer.name())));
+        heads.push("the better".to_owned());
+        let to_peer = |peer: &Kind| figure.summary(rows, |row| figure.ratios(row, peer.index()).median);
+        summary.extend(peers.iter().map(to_peer));
+        summary.push(figure.summary(rows, |row| figure.to_better(row)));
+    }
+    heads.extend(["requests/s", "CPU µs", "load busy, %"].map(str::to_owned));
+    let last = [vec!["median of the tests".to_owned(), rows[0].pipeline.to_string()], summary].concat();
+    let heads: Vec<&str> = heads.iter().map(String::as_str).collect();
+    findings.table(&heads, rows.iter().map(line).chain([last]));
+    findings
+}
+
+/// The goals for the CPU time beside the better peer.
+fn goals(rows: &[Row]) -> Vec<Finding> {
+    let ratios: Vec<f64> = rows.iter().map(|row| Figure::Cpu.to_better(row)).collect();
+    let work = format!("P={}, {} standard tests, beside the better peer", rows[0].pipeline, rows.len());
+    let of_median =
+        |bound| Finding::of_ratio(&work, "median CPU per request", ratios.clone(), Bound::AtMost(bound), "");
+    match rows[0].pipeline {
+        1 => vec![of_median(0.8)],
+        16 => vec![of_median(0.55), judge_each(&work, Figure::Cpu, rows, Bound::AtMost(0.75))],
+        _ => Vec::new(),
+    }
+}
+
+/// Compares each test's ratio to the better peer with `bound`. The goal is met when every test keeps it; the
+/// result names those that do not.
+fn judge_each(work: &str, figure: Figure, rows: &[Row], bound: Bound) -> Finding {
+    let ratios: Vec<(&str, f64)> =
+        rows.iter().map(|row| (row.test.as_str(), figure.to_better(row))).collect();
+    let missed = ratios.iter().filter(|(_, ratio)| !bound.holds(*ratio));
+    let missed: Vec<String> =
+        missed.map(|(test, ratio)| format!("{} {ratio:.2}", test.to_uppercase())).collect();
+    let (of, count) = (figure.name(), ratios.len());
+    let mut measured = format!("{of}: {} of {count} tests reach it", count - missed.len());
+    if !missed.is_empty() {
+        measured.push_str(", not: ");
+        measured.push_str(&missed.join(", "));
+    }
+    let goal = format!("{of} {} in each", bound.text("×"));
+    Finding { work: work.to_owned(), measured, goal, verdict: Verdict::of(missed.is_empty()) }
+}
+
+fn line(row: &Row) -> Vec<String> {
+    let servers = row.rounds[0].len();
+    let mut cells = vec![row.test.to_uppercase(), row.pipeline.to_string()];
+    for figure in [Figure::Rate, Figure::Cpu] {
+        cells.extend((1..servers).map(|peer| figure.ratios(row, peer).to_string()));
+        cells.push(format!("**{:.2}**", figure.to_better(row)));
+    }
+    let of_each = |value: fn(&Sample) -> f64, decimals: usize| {
+        let own = |server: usize| median(row.rounds.iter().map(|round| value(&round[server])));
+        (0..servers).map(|server| format!("{:.decimals$}", own(server))).collect::<Vec<_>>().join(", ")
+    };
+    cells.push(of_each(|sample| sample.rate, 0));
+    cells.push(of_each(|sample| sample.cpu_us, 2));
+    cells.push(of_each(|sample| 100.0 * sample.load_busy, 0));
+    cells
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::measure::Sample;
 
-    fn pair(holdfast: (f64, f64), redis: (f64, f64)) -> Pair {
-        let sample = |(rate, cpu_us)| Sample { rate, cpu_us, load_busy: 0.5 };
-        Pair { holdfast: sample(holdfast), redis: sample(redis) }
+    /// Each round has the rate and the CPU time of each server.
+    fn row(test: &str, rounds: &[&[[f64; 2]]]) -> Row {
+        let sample = |&[rate, cpu_us]: &[f64; 2]| Sample { rate, cpu_us, load_busy: 0.5 };
+        let rounds = rounds.iter().map(|round| round.iter().map(sample).collect()).collect();
+        Row { test: test.to_owned(), pipeline: 16, rounds }
     }
 
     #[test]
     fn a_row_shows_medians_of_paired_ratios_not_ratios_of_medians() {
-        let pairs = vec![
-            pair((100.0, 1.0), (100.0, 2.0)),
-            pair((400.0, 3.0), (100.0, 2.0)),
-            pair((300.0, 2.0), (200.0, 2.0)),
-        ];
-        let row = Row { test: "set".to_owned(), pipeline: 16, pairs };
+        let rounds: [&[[f64; 2]]; 3] =
+            [&[[100.0, 1.0], [100.0, 2.0]], &[[400.0, 3.0], [100.0, 2.0]], &[[300.0, 2.0], [200.0, 2.0]]];
         assert_eq!(
-            line(&row),
-            "| SET | 16 | **1.50** (1.00..4.00) | **1.00** (0.50..1.50) | 300 | 100 | 2.00 | 2.00 | 50 % | 50 % |\n"
+            line(&row("set", &rounds)).join(" | "),
+            "SET | 16 | **1.50** (1.00..4.00) | **1.50** | **1.00** (0.50..1.50) | **1.00** | 300, 100 | 2.00, 2.00 | 50, 50"
         );
     }
 
     #[test]
-    fn a_run_shorter_than_a_clock_tick_gives_no_ratio_of_cpu() {
-        let row = Row { test: "get".to_owned(), pipeline: 1, pairs: vec![pair((1.0, 0.0), (2.0, 0.0))] };
-        assert!(line(&row).contains("| **0.50** (0.50..0.50) | too short to tell |"), "{}", line(&row));
+    fn goals_are_judged_beside_the_peer_that_is_better_in_each_test() {
+        let rows = [
+            row("set", &[&[[200.0, 1.0], [100.0, 2.0], [160.0, 4.0]]]),
+            row("get", &[&[[100.0, 1.0], [200.0, 4.0], [100.0, 1.25]]]),
+            row("incr", &[&[[100.0, 1.0], [100.0, 4.0], [100.0, 4.0]]]),
+        ];
+        let summary = |figure: Figure| figure.summary(&rows, |row| figure.to_better(row));
+        assert_eq!(summary(Figure::Rate), "**1.00**, worst GET 0.50");
+        assert_eq!(summary(Figure::Cpu), "**0.50**, worst GET 0.80");
+        let verdicts: Vec<Verdict> = goals(&rows).iter().map(|goal| goal.verdict).collect();
+        assert_eq!(verdicts, [Verdict::Met, Verdict::Missed]);
     }
 }

@@ -1,4 +1,4 @@
-//! holdfast-server and redis-server as real processes: free ports, directories of their own, stopped by
+//! holdfast and its peers as real processes: free ports, directories of their own, stopped by
 //! process id.
 
 use std::fs::File;
@@ -11,38 +11,17 @@ use holdfast_tests::client::{Client, Reply};
 use holdfast_tests::ports::free_port;
 
 use crate::machine::{CoreChoice, Cores};
+use crate::programs::Kind;
 
 /// The first argument that makes this binary run as a node.
 pub const NODE_VERB: &str = "server";
-/// Options of both servers: the log is on and is synced about once a second.
+/// Options of all servers: the log is on and is synced about once a second.
 pub const OPTIONS: &[&str] = &["--appendonly", "yes", "--appendfsync", "everysec", "--save", ""];
 /// The list that the LRANGE tests read. redis-benchmark would fill one in the same run, and that would be
 /// measured too.
 pub const RANGE_LIST: &str = "bench:range";
 /// How long a server may take to start, to answer as expected, or to end a rewrite.
 const PATIENCE: Duration = Duration::from_secs(120);
-
-/// One of the two servers.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
-    /// holdfast-server: this build, or the one that [`other_build`] names.
-    Holdfast,
-    /// The installed redis-server.
-    Redis,
-}
-
-impl Kind {
-    /// Both, in the order of the report.
-    pub const BOTH: [Self; 2] = [Self::Holdfast, Self::Redis];
-
-    /// The program's name.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Holdfast => "holdfast-server",
-            Self::Redis => "redis-server",
-        }
-    }
-}
 
 /// How a server is started.
 #[derive(Clone)]
@@ -51,7 +30,7 @@ pub struct Launch {
     pub kind: Kind,
     /// Whether it runs as a cluster node. [`Server::start`] then gives it all slots.
     pub cluster: bool,
-    /// `--io-threads` of holdfast-server.
+    /// Value of `--io-threads`.
     pub workers: u32,
     /// Value of `--appendfsync`.
     pub fsync: &'static str,
@@ -74,19 +53,27 @@ impl Launch {
         }
     }
 
-    /// Adds these options if this is the launch of that server.
-    pub fn with(mut self, kind: Kind, options: &[&str]) -> Self {
-        if self.kind == kind {
-            self.options.extend(options.iter().map(|&option| option.to_owned()));
-        }
+    /// Adds these options if the server is a build of holdfast.
+    pub fn if_holdfast(self, options: &[&str]) -> Self {
+        if self.kind.is_holdfast() { self.with(options) } else { self }
+    }
+
+    /// Adds these options if the server is Valkey or Redis.
+    pub fn unless_holdfast(self, options: &[&str]) -> Self {
+        if self.kind.is_holdfast() { self } else { self.with(options) }
+    }
+
+    /// Adds these options.
+    pub fn with(mut self, options: &[&str]) -> Self {
+        self.options.extend(options.iter().map(|&option| option.to_owned()));
         self
     }
 
     /// Turns automatic checkpoints and rewrites off: one of them could run while the other server is
     /// measured.
     pub fn without_rewrites(self) -> Self {
-        let launch = self.with(Kind::Holdfast, &["--checkpoint-log-size", "64gb"]);
-        launch.with(Kind::Redis, &["--auto-aof-rewrite-percentage", "0"])
+        let launch = self.if_holdfast(&["--checkpoint-log-size", "64gb"]);
+        launch.unless_holdfast(&["--auto-aof-rewrite-percentage", "0"])
     }
 
     /// Sets `appendfsync`.
@@ -101,33 +88,23 @@ impl Launch {
         self
     }
 
-    fn command(&self, cores: &Cores) -> Result<Command> {
-        let mut command = match self.kind {
-            Kind::Holdfast => {
-                let program = other_build().map_or_else(std::env::current_exe, Ok);
-                let program = program.context("cannot find my own binary")?;
-                let mut command =
-                    cores.command_at(self.core, program.to_str().context("a path that is not UTF-8")?);
-                command.args([NODE_VERB, "--io-threads", &self.workers.to_string()]);
-                command
-            }
-            Kind::Redis => cores.command_at(self.core, "redis-server"),
-        };
+    fn command(&self, cores: &Cores) -> Command {
+        let words = self.kind.program().command();
+        let mut command = cores.command_at(self.core, words[0]);
+        command.args(&words[1..]).args(["--io-threads", &self.workers.to_string()]);
         command.args(OPTIONS.iter().map(|&word| if word == "everysec" { self.fsync } else { word }));
         command.args(["--cluster-enabled", if self.cluster { "yes" } else { "no" }]);
         command.args(&self.options);
-        Ok(command)
+        command
     }
 }
 
 /// A running server; killed when dropped.
 pub struct Server {
-    /// Which of the two servers this is.
+    /// Its program.
     pub kind: Kind,
     /// Its port, on 127.0.0.1.
     pub port: u16,
-    /// The version that INFO reports.
-    pub version: String,
     child: Child,
     launch: Launch,
     directory: PathBuf,
@@ -152,14 +129,13 @@ impl Server {
     /// When it is not installed or does not answer.
     pub fn start_alone(launch: &Launch, below: &Path, cores: &Cores) -> Result<Self> {
         let port = free_port();
-        let directory = below.join(format!("{}-{port}", launch.kind.name()));
+        let directory = below.join(format!("{}-{port}", launch.kind.program().family.name()));
         std::fs::create_dir(&directory).context("cannot make a data directory")?;
         let child = spawn(launch, port, &directory, cores)?;
         let kind = launch.kind;
         let launch = launch.clone();
-        let mut server = Self { kind, port, version: String::new(), child, launch, directory };
+        let mut server = Self { kind, port, child, launch, directory };
         server.wait_until_answers(|reply| reply.is_pong(), &["PING"])?;
-        server.version = server.ask_version()?;
         Ok(server)
     }
 
@@ -215,10 +191,9 @@ impl Server {
         std::fs::read_to_string(self.directory.join("log")).unwrap_or_default()
     }
 
-    fn ask_version(&self) -> Result<String> {
-        let text = self.info("server")?;
-        let version = field(&text, "holdfast_version").or_else(|| field(&text, "redis_version"));
-        Ok(version.context("INFO has no version")?.to_owned())
+    /// Its data directory.
+    pub fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// The server's process id. A child that was started as taskset replaces itself by the server and keeps
@@ -288,15 +263,12 @@ impl Server {
     /// When the server refuses, or it takes too long.
     pub fn rewrite(&self) -> Result<()> {
         self.wait_until_settled()?;
-        let written = match self.kind {
-            Kind::Holdfast => self.number("log", "log_written_lsn")?,
-            Kind::Redis => 0.0,
-        };
+        let written = if self.kind.is_holdfast() { self.number("log", "log_written_lsn")? } else { 0.0 };
         let reply = self.ask(&["BGREWRITEAOF"])?;
         ensure!(reply.to_string().contains("rewriting"), "BGREWRITEAOF is answered {reply}");
         // redis-server answers after it has forked, holdfast-server before its checkpoint begins.
         let deadline = Instant::now() + PATIENCE;
-        while self.kind == Kind::Holdfast && self.number("log", "log_checkpoint_lsn")? < written {
+        while self.kind.is_holdfast() && self.number("log", "log_checkpoint_lsn")? < written {
             ensure!(Instant::now() < deadline, "no checkpoint reaches {written} within {PATIENCE:?}");
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -335,15 +307,9 @@ impl Drop for Server {
     }
 }
 
-/// The program to measure instead of this build: the one in the directory that the environment variable
-/// `HOLDFAST_TEST_BINARIES` names. `None` when it is not set.
-pub fn other_build() -> Option<PathBuf> {
-    std::env::var_os("HOLDFAST_TEST_BINARIES").map(|directory| Path::new(&directory).join("holdfast"))
-}
-
 fn spawn(launch: &Launch, port: u16, directory: &Path, cores: &Cores) -> Result<Child> {
     let output = File::options().create(true).append(true).open(directory.join("log"))?;
-    let mut command = launch.command(cores)?;
+    let mut command = launch.command(cores);
     command
         .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--dir"])
         .arg(directory)
@@ -356,13 +322,4 @@ fn spawn(launch: &Launch, port: u16, directory: &Path, cores: &Cores) -> Result<
 /// The value of a field in the text of INFO.
 pub fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
     info.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
-}
-
-/// The output of `redis-benchmark --version`.
-pub fn load_version() -> String {
-    let output = Command::new("redis-benchmark").arg("--version").output();
-    output.map_or_else(
-        |_| "not installed".to_owned(),
-        |output| String::from_utf8_lossy(&output.stdout).trim().to_owned(),
-    )
 }

@@ -11,7 +11,8 @@ use super::context::{
 use crate::findings::{Bound, Finding, Findings};
 use crate::load_generator::{self, Outcome, Pace, Until};
 use crate::plots::{self, Series};
-use crate::servers::{Kind, Launch, Server};
+use crate::programs::Kind;
+use crate::servers::{Launch, Server};
 use crate::statistics::{median, short};
 
 fn launch(kind: Kind) -> Launch {
@@ -21,7 +22,7 @@ fn launch(kind: Kind) -> Launch {
 /// Counters of a server's log.
 #[derive(Clone, Copy, Default)]
 struct Synced {
-    /// Number of fdatasyncs; `None` for redis-server, which does not report it.
+    /// Number of fdatasyncs; `None` for the peer, which does not report it.
     syncs: Option<f64>,
     bytes: f64,
 }
@@ -42,12 +43,12 @@ impl Writes {
 }
 
 fn synced(server: &Server) -> Result<Synced> {
-    Ok(match server.kind {
-        Kind::Holdfast => Synced {
+    Ok(match server.kind.is_holdfast() {
+        true => Synced {
             syncs: Some(server.number("log", "log_fsyncs")?),
             bytes: server.number("log", "log_written_lsn")?,
         },
-        Kind::Redis => Synced { syncs: None, bytes: server.number("persistence", "aof_current_size")? },
+        false => Synced { syncs: None, bytes: server.number("persistence", "aof_current_size")? },
     })
 }
 
@@ -104,7 +105,7 @@ pub fn writes(context: &SectionContext<'_>) -> Result<Findings> {
     }
     findings.paragraph(
         "SET with `appendfsync always`, closed loop, our own generator. Bytes are those of the log (holdfast: `log_written_lsn`; \
-         redis-server: `aof_current_size`), syncs `log_fsyncs`; redis-server does not count its own: it syncs once in each turn of \
+         the peer: `aof_current_size`), syncs `log_fsyncs`; the peer does not count its own: it syncs once in each turn of \
          its event loop.",
     );
     findings.table(
@@ -156,7 +157,7 @@ fn fio(context: &SectionContext<'_>) -> Result<String> {
     ))
 }
 
-/// Measures 90 % GET and 10 % SET at half of the highest rate of redis-server.
+/// Measures 90 % GET and 10 % SET at half of the highest rate of the peer.
 ///
 /// # Errors
 /// When a server fails.
@@ -167,7 +168,7 @@ pub fn open_loop(context: &SectionContext<'_>) -> Result<Findings> {
         context.fill(server, &set, context.keys())?;
     }
     let mix = |pace| mixed(CLIENTS, pace, 10, [&get, &set], context.keys());
-    context.announce("always 90/10, the limit of redis-server");
+    context.announce("always 90/10, the limit of the peer");
     let closed = |server: &Server, length| {
         load_generator::run(server.port, 2, &mut [mix(Pace::Closed)], Until::Elapsed(length))
     };
@@ -180,7 +181,7 @@ pub fn open_loop(context: &SectionContext<'_>) -> Result<Findings> {
         let length = Until::Elapsed(context.seconds(4.0));
         let outcome =
             load_generator::run(of_server(&servers, kind).port, 2, &mut [mix(Pace::Open(rate))], length)?;
-        for (all, own) in merged[kind as usize].kinds.iter_mut().zip(&outcome.kinds) {
+        for (all, own) in merged[kind.index()].kinds.iter_mut().zip(&outcome.kinds) {
             all.add(own)?;
         }
         Ok(outcome)
@@ -188,7 +189,7 @@ pub fn open_loop(context: &SectionContext<'_>) -> Result<Findings> {
     let p99 = |outcome: &Outcome| outcome.latency_us(GET, 0.99);
     let mut findings = Findings::default();
     findings.rows.push(Finding::of_ratio(
-        "`appendfsync always`, 90 % GET / 10 % SET, open loop at half of redis-server's limit",
+        "`appendfsync always`, 90 % GET / 10 % SET, open loop at half of the peer's limit",
         "GET p99",
         ratios(&pairs, p99),
         Bound::AtMost(0.3),
@@ -199,7 +200,7 @@ pub fn open_loop(context: &SectionContext<'_>) -> Result<Findings> {
         ),
     ));
     findings.paragraph(&format!(
-        "Closed loop, {CLIENTS} clients: redis-server {limit:.0} requests/s, holdfast {holdfast_limit:.0}. Then both at a fixed {rate:.0} \
+        "Closed loop, {CLIENTS} clients: the peer {limit:.0} requests/s, holdfast {holdfast_limit:.0}. Then both at a fixed {rate:.0} \
          requests/s over {CLIENTS} connections; latency from when a request was due.",
     ));
     findings.table(LATENCY_HEADS, latency_lines(&pairs));
@@ -209,7 +210,7 @@ pub fn open_loop(context: &SectionContext<'_>) -> Result<Findings> {
         .flat_map(|kind| [("GET", GET), ("SET", SET)].map(|(name, index)| (kind, name, index)))
         .map(|(kind, name, index)| {
             let name = format!("{} {name}", kind.name());
-            Series::line(&name, percentiles(&merged[kind as usize].kinds[index]))
+            Series::line(&name, percentiles(&merged[kind.index()].kinds[index]))
         })
         .collect();
     let svg = plots::lines(&title, ("percentile", "latency, ms"), &percentile_label, &lines)?;

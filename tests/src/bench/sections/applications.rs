@@ -11,12 +11,13 @@ use super::context::{CLIENTS, SectionContext, of_server, random, ratios};
 use crate::findings::{Bound, Finding, Findings};
 use crate::load_generator::{self, Pace, Template, Until};
 use crate::machine::{cpu_seconds, status_kib};
-use crate::servers::{Kind, Launch, Server};
+use crate::programs::Kind;
+use crate::servers::{Launch, Server};
 use crate::statistics::{median, short};
 
-/// The goal for the CPU time per request, as a ratio to redis-server.
+/// The goal for the CPU time per request, as a ratio to the peer.
 const CPU: Bound = Bound::AtMost(0.8);
-/// The goal for the memory, as a ratio to redis-server.
+/// The goal for the memory, as a ratio to the peer.
 const MEMORY: Bound = Bound::AtMost(0.75);
 /// Entries that a worker reads with one XREADGROUP.
 const TAKEN: u64 = 10;
@@ -132,27 +133,32 @@ fn publish(server: &Server, count: u64) -> Result<()> {
     Ok(())
 }
 
+/// The median time from a push until the client that is blocked in BLPOP has the element, in µs.
+///
+/// # Errors
+/// When the server fails.
+pub fn hand_over_us(context: &SectionContext<'_>, server: &Server) -> Result<f64> {
+    let (mut waits, mut pushes) = (Client::connect(server.port)?, Client::connect(server.port)?);
+    // It stays connected. Otherwise the server would be measured while it closes this connection.
+    let mut looks = Client::connect(server.port)?;
+    let mut times = Vec::new();
+    for _ in 0..context.count(5_000) {
+        waits.send(&["BLPOP", "queue", "0"])?;
+        while looks.try_call(&["INFO", "clients"])?.text().contains("blocked_clients:0") {}
+        let began = Instant::now();
+        pushes.send(&["RPUSH", "queue", "job"])?;
+        waits.read()?;
+        times.push(began.elapsed().as_secs_f64() * 1e6);
+        pushes.read()?;
+    }
+    Ok(median(times))
+}
+
 /// Measures the time from a push until the client that is blocked in BLPOP has the element.
 fn hand_over(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
     let work = "BLPOP, from the push until the blocked client has the element";
     let servers = context.start_both(Launch::of)?;
-    let pairs = context.pairs(work, |kind| {
-        let server = of_server(&servers, kind);
-        let (mut waits, mut pushes) = (Client::connect(server.port)?, Client::connect(server.port)?);
-        // It stays connected. Otherwise the server would be measured while it closes this connection.
-        let mut looks = Client::connect(server.port)?;
-        let mut times = Vec::new();
-        for _ in 0..context.count(5_000) {
-            waits.send(&["BLPOP", "queue", "0"])?;
-            while looks.try_call(&["INFO", "clients"])?.text().contains("blocked_clients:0") {}
-            let began = Instant::now();
-            pushes.send(&["RPUSH", "queue", "job"])?;
-            waits.read()?;
-            times.push(began.elapsed().as_secs_f64() * 1e6);
-            pushes.read()?;
-        }
-        Ok(median(times))
-    })?;
+    let pairs = context.pairs(work, |kind| hand_over_us(context, of_server(&servers, kind)))?;
     let own = |index: usize| short(median(pairs.iter().map(|pair| pair[index])));
     let figures = format!("{} µs against {}", own(0), own(1));
     findings.rows.push(Finding::of_ratio(
@@ -190,7 +196,7 @@ fn memory(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
         let each = |bytes: f64| bytes / count as f64;
         Ok([each(with_entries - before), each(resident()? - with_entries)])
     };
-    let [holdfast, redis] = [measure(Kind::Holdfast)?, measure(Kind::Redis)?];
+    let [holdfast, redis] = [measure(Kind::Holdfast)?, measure(Kind::FIRST_PEER)?];
     for (index, what) in
         ["an entry of a stream, three small fields", "a pending entry"].into_iter().enumerate()
     {

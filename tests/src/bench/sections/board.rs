@@ -1,4 +1,4 @@
-//! A sorted set under load: partitioned over masters, or an ordinary one in one redis-server.
+//! A sorted set under load: partitioned over masters, or an ordinary one in one peer.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,8 @@ use holdfast_tests::client::encode;
 use super::context::SectionContext;
 use crate::load_generator::{self, Class, Outcome, Pace, Request, Template, Until};
 use crate::machine::{CoreChoice, cpu_seconds, status_kib};
-use crate::servers::{Kind, Launch, Server};
+use crate::programs::Kind;
+use crate::servers::{Launch, Server};
 
 /// Members in one ZADD while the set is filled.
 const BATCH: u64 = 100;
@@ -108,12 +109,12 @@ impl Board {
         Ok(Self { entrances })
     }
 
-    /// An ordinary sorted set in one redis-server.
+    /// An ordinary sorted set in one peer.
     ///
     /// # Errors
     /// When the server does not start.
     pub fn ordinary(context: &SectionContext<'_>) -> Result<Self> {
-        let launch = Launch::of(Kind::Redis).without_rewrites().at(CoreChoice::BothCores);
+        let launch = Launch::of(Kind::FIRST_PEER).without_rewrites().at(CoreChoice::BothCores);
         Ok(Self { entrances: vec![Entrance { server: context.start(&launch)?, name: "board".to_owned() }] })
     }
 

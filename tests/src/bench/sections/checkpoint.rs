@@ -1,4 +1,4 @@
-//! Section about latency and memory during a checkpoint under full write load. redis-server's counterpart is
+//! Section about latency and memory during a checkpoint under full write load. The peer's counterpart is
 //! BGREWRITEAOF, which forks.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,8 @@ use crate::findings::{Bound, Finding, Findings, Verdict};
 use crate::load_generator::{self, Outcome, Pace, Until};
 use crate::machine::{forget_peak, status_kib};
 use crate::plots::{self, Series};
-use crate::servers::{Kind, Launch, Server};
+use crate::programs::Kind;
+use crate::servers::{Launch, Server};
 use crate::statistics::{Spread, median, short};
 
 struct Run {
@@ -52,9 +53,9 @@ pub fn under_load(context: &SectionContext<'_>) -> Result<Findings> {
         findings.rows.push(Finding {
             work: "checkpoint under full write load".to_owned(),
             measured: format!(
-                "{what} {}× (redis-server's rewrite {}×)",
+                "{what} {}× (peer's rewrite {}×)",
                 show(ratio),
-                show(own(figure, Kind::Redis))
+                show(own(figure, Kind::FIRST_PEER))
             ),
             goal,
             verdict,
@@ -64,7 +65,7 @@ pub fn under_load(context: &SectionContext<'_>) -> Result<Findings> {
     judge("peak memory", &Run::peak_ratio, Bound::AtMost(1.05), "peak memory ≤ +5 %".to_owned());
     findings.paragraph(
         "SET of 50 clients, one at a time, closed loop; then the same from BGREWRITEAOF until it is done. Peak: VmHWM of the process \
-         while it runs against VmRSS before it began; the memory that redis-server's forked child copies is the child's own and not \
+         while it runs against VmRSS before it began; the memory that the peer's forked child copies is the child's own and not \
          in it.",
     );
     let mut lines = Vec::new();

@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 
 use crate::load_generator::{self, Class, Outcome, Pace, Request, Template, Until};
-use crate::machine::Cores;
+use crate::machine::{CoreChoice, Cores};
+use crate::measure::one_round;
 use crate::options::Options;
-use crate::servers::{Kind, Launch, Server};
+use crate::programs::Kind;
+use crate::servers::{Launch, Server};
 
 /// Number of clients, unless a section says something else.
 pub const CLIENTS: usize = 50;
@@ -72,12 +74,43 @@ impl<'a> SectionContext<'a> {
         Server::start(launch, &self.below, self.cores)
     }
 
-    /// Starts both servers. The result has holdfast first.
+    /// Starts holdfast and the first peer. The result has holdfast first.
     ///
     /// # Errors
     /// When one does not start.
     pub fn start_both(&self, launch: impl Fn(Kind) -> Launch) -> Result<[Server; 2]> {
-        Ok([self.start(&launch(Kind::Holdfast))?, self.start(&launch(Kind::Redis))?])
+        Ok([self.start(&launch(Kind::Holdfast))?, self.start(&launch(Kind::FIRST_PEER))?])
+    }
+
+    /// Starts holdfast and all peers.
+    ///
+    /// # Errors
+    /// When one does not start.
+    pub fn start_all(&self, launch: impl Fn(Kind) -> Launch) -> Result<Vec<Server>> {
+        Kind::all().into_iter().map(|kind| self.start(&launch(kind))).collect()
+    }
+
+    /// Does this work with the load, and the programs that it starts, on these cores.
+    ///
+    /// # Errors
+    /// The error of `work`, or when taskset fails.
+    pub fn on_cores<T>(&self, core: CoreChoice, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.cores.pin_this_process(core)?;
+        let result = work();
+        self.cores.pin_this_process(CoreChoice::LoadCore)?;
+        result
+    }
+
+    /// Measures each of these once per round, in turn. Returns the results of each.
+    ///
+    /// # Errors
+    /// The first error of `measure`.
+    pub fn in_turn<S, T>(&self, all: &[S], mut measure: impl FnMut(&S) -> Result<T>) -> Result<Vec<Vec<T>>> {
+        let mut results: Vec<Vec<T>> = all.iter().map(|_| Vec::new()).collect();
+        for round in 0..self.rounds() {
+            results.iter_mut().zip(one_round(all, round, &mut measure)?).for_each(|(own, new)| own.push(new));
+        }
+        Ok(results)
     }
 
     /// Measures one thing on both servers, once per round. The order alternates, but each pair has holdfast
@@ -89,7 +122,7 @@ impl<'a> SectionContext<'a> {
         let mut pairs = Vec::new();
         for round in 0..self.rounds() {
             self.announce(&format!("{what}, round {} of {}", round + 1, self.rounds()));
-            let order = if round.is_multiple_of(2) { Kind::BOTH } else { [Kind::Redis, Kind::Holdfast] };
+            let order = if round.is_multiple_of(2) { Kind::BOTH } else { [Kind::FIRST_PEER, Kind::Holdfast] };
             let mut measure = |kind: Kind| measure(kind).with_context(|| format!("{what}, {}", kind.name()));
             let (first, second) = (measure(order[0])?, measure(order[1])?);
             pairs.push(if round.is_multiple_of(2) { [first, second] } else { [second, first] });
@@ -116,13 +149,10 @@ impl<'a> SectionContext<'a> {
 
 /// The element of a pair that belongs to this server.
 pub fn of_server<T>(pair: &[T; 2], kind: Kind) -> &T {
-    match kind {
-        Kind::Holdfast => &pair[0],
-        Kind::Redis => &pair[1],
-    }
+    &pair[kind.index()]
 }
 
-/// The ratio holdfast / redis-server of a figure, for each pair in which it is a finite number.
+/// The ratio holdfast / peer of a figure, for each pair in which it is a finite number.
 pub fn ratios<T>(pairs: &[[T; 2]], figure: impl Fn(&T) -> f64) -> Vec<f64> {
     let ratio = |[holdfast, redis]: &[T; 2]| figure(holdfast) / figure(redis);
     pairs.iter().map(ratio).filter(|ratio| ratio.is_finite()).collect()

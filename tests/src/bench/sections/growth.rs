@@ -8,7 +8,8 @@ use super::context::{SectionContext, of_server};
 use crate::findings::{Bound, Finding, Findings, Verdict};
 use crate::load_generator::{self, Class, Outcome, Pace, Request, Template, Until};
 use crate::plots::{self, Series};
-use crate::servers::{Kind, Launch, Server};
+use crate::programs::Kind;
+use crate::servers::{Launch, Server};
 use crate::statistics::short;
 
 /// Kinds of requests: those that add members, and those that read them.
@@ -45,12 +46,12 @@ pub fn of_collections(context: &SectionContext<'_>) -> Result<Findings> {
             let server = context.start(&Launch::of(kind).without_rewrites())?;
             grow_to(&server, &grow, &other, count).with_context(|| format!("{name}, {}", kind.name()))
         };
-        let pair = [measure(Kind::Holdfast)?, measure(Kind::Redis)?];
+        let pair = [measure(Kind::Holdfast)?, measure(Kind::FIRST_PEER)?];
         let bound = Bound::AtMost(10.0);
         findings.rows.push(Finding {
             work: format!("growing one {name} to {count} members under load"),
             measured: format!(
-                "longest execution **{} ms**, longest wait of a client {:.1} ms (redis-server {} ms, {:.1} ms)",
+                "longest execution **{} ms**, longest wait of a client {:.1} ms (peer {} ms, {:.1} ms)",
                 slowest(pair[0].slowest_ms),
                 pair[0].longest_ms(),
                 slowest(pair[1].slowest_ms),

@@ -9,7 +9,8 @@ use anyhow::{Context as _, Result, ensure};
 use super::context::{SectionContext, ratios};
 use crate::findings::{Bound, Finding, Findings, Verdict};
 use crate::machine::{allow_open_files, status_kib};
-use crate::servers::{Kind, Launch};
+use crate::programs::Kind;
+use crate::servers::Launch;
 use crate::statistics::{Spread, median, short};
 
 /// Connections that are opened before the first of them sends a PING: fewer than the server's accept queue
@@ -41,7 +42,7 @@ pub fn connections(context: &SectionContext<'_>) -> Result<Findings> {
         Finding {
             work: work.clone(),
             measured: format!(
-                "{} bytes resident each (redis-server {})",
+                "{} bytes resident each (peer {})",
                 Spread::of(bytes(0)).map_or_else(String::new, |spread| spread.to_string()),
                 short(median(bytes(1)))
             ),
@@ -70,7 +71,7 @@ pub fn connections(context: &SectionContext<'_>) -> Result<Findings> {
 fn open(context: &SectionContext<'_>, kind: Kind, count: u64) -> Result<Idle> {
     let launch = Launch::of(kind);
     let maximum = (count + 200).to_string();
-    let launch = launch.with(kind, &["--maxclients", &maximum]);
+    let launch = launch.with(&["--maxclients", &maximum]);
     let server = context.start(&launch)?;
     let before = status_kib(server.pid(), "VmRSS")?;
     let began = Instant::now();

@@ -11,7 +11,7 @@ use super::context::SectionContext;
 use crate::findings::{Finding, Findings};
 use crate::load_generator::{self, Class, Pace, Request, Until};
 use crate::plots::{self, Series};
-use crate::servers::Kind;
+use crate::programs::Kind;
 use crate::statistics::short;
 
 /// The measured numbers of masters. With each of them all masters have equally many of the 60 parts.
@@ -24,13 +24,13 @@ const CLIENTS: usize = 200;
 /// shorter time, six masters that share two cores would use only a few of them each.
 const LENGTH: Duration = Duration::from_secs(3);
 
-/// Measures ZADD and ZINCRBY with each number of masters, and on an ordinary set in one redis-server.
+/// Measures ZADD and ZINCRBY with each number of masters, and on an ordinary set in one peer.
 ///
 /// # Errors
 /// When a server fails.
 pub fn measure_writes(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
     let count = context.count(1_000_000);
-    context.announce(&format!("writes to {count} members in one {}", Kind::Redis.name()));
+    context.announce(&format!("writes to {count} members in one {}", Kind::FIRST_PEER.name()));
     let ordinary = write(&Board::ordinary(context)?, count)?;
     let with_masters = |masters: usize| {
         context.announce(&format!("writes to {count} members, masters: {masters}"));
@@ -45,7 +45,7 @@ pub fn measure_writes(context: &SectionContext<'_>, findings: &mut Findings) -> 
     findings.rows.push(Finding::reported(
         &format!("ZADD and ZINCRBY, a partitioned sorted set of {count} members, by number of masters"),
         format!(
-            "requests/s, calculated for one core on each master: {}; one redis-server {}",
+            "requests/s, calculated for one core on each master: {}; one peer {}",
             of_masters.join(", "),
             short(ordinary_rate)
         ),
@@ -73,7 +73,7 @@ pub fn measure_writes(context: &SectionContext<'_>, findings: &mut Findings) -> 
         .zip(&partitioned)
         .map(|(masters, measured)| line(masters.to_string(), measured))
         .collect();
-    lines.push(line("one redis-server, ordinary set".to_owned(), &ordinary));
+    lines.push(line("one peer, ordinary set".to_owned(), &ordinary));
     findings.table(
         &[
             "masters",
@@ -87,7 +87,7 @@ pub fn measure_writes(context: &SectionContext<'_>, findings: &mut Findings) -> 
 
     let labels = MASTERS.map(|masters| format!("{masters} master{}", if masters == 1 { "" } else { "s" }));
     let thousands = Series::bars("calculated", rates.iter().map(|rate| rate / 1e3));
-    let title = "Writes to one sorted set, calculated for one core on each master (dashed: one redis-server)";
+    let title = "Writes to one sorted set, calculated for one core on each master (dashed: one peer)";
     let svg = plots::bars(title, "1,000 requests/s", &labels, &[thousands], &[ordinary_rate / 1e3])?;
     findings.plot("partitioned-masters.svg", title, svg);
     Ok(())

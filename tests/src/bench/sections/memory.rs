@@ -10,14 +10,15 @@ use crate::findings::{Bound, Finding, Findings, Verdict};
 use crate::load_generator::{self, Outcome, Pace, Template, Until};
 use crate::machine::status_kib;
 use crate::plots::{self, Series};
-use crate::servers::{Kind, Launch, Server};
+use crate::programs::Kind;
+use crate::servers::{Launch, Server};
 use crate::statistics::{median, short};
 
 /// A number of nine digits in a member or a score, to be filled in by [`Template`].
 const MEMBER: &str = "#########";
 
 /// Growth of the server's resident memory, in bytes, when this request is sent for each number below `count`.
-fn growth_bytes(
+pub fn growth_bytes(
     context: &SectionContext<'_>,
     server: &Server,
     template: &Template,
@@ -30,7 +31,7 @@ fn growth_bytes(
 }
 
 /// Resident memory in KiB, read when the server has no background work left.
-fn settled_kib(context: &SectionContext<'_>, server: &Server) -> Result<u64> {
+pub fn settled_kib(context: &SectionContext<'_>, server: &Server) -> Result<u64> {
     std::thread::sleep(context.seconds(1.0).min(Duration::from_secs(1)));
     server.wait_until_settled()?;
     status_kib(server.pid(), "VmRSS")
@@ -39,7 +40,7 @@ fn settled_kib(context: &SectionContext<'_>, server: &Server) -> Result<u64> {
 /// [`growth_bytes`] on a fresh server of each kind.
 fn on_fresh_servers(context: &SectionContext<'_>, template: &Template, count: u64) -> Result<[f64; 2]> {
     let measure = |kind| growth_bytes(context, &context.start(&Launch::of(kind))?, template, count);
-    Ok([measure(Kind::Holdfast)?, measure(Kind::Redis)?])
+    Ok([measure(Kind::Holdfast)?, measure(Kind::FIRST_PEER)?])
 }
 
 /// Measures the memory of 1 M keys of 16 + 100 bytes.
@@ -54,7 +55,7 @@ pub fn keys(context: &SectionContext<'_>) -> Result<Findings> {
     let mut findings = Findings::default();
     findings.rows.push(Finding {
         work: format!("memory per key, {count} keys of {KEY_SIZE} + {VALUE_SIZE} bytes"),
-        measured: format!("**{:.0}** bytes resident each (redis-server {:.0})", bytes[0], bytes[1]),
+        measured: format!("**{:.0}** bytes resident each (peer {:.0})", bytes[0], bytes[1]),
         goal: bound.text(" bytes"),
         verdict: Verdict::of(bound.holds(bytes[0])),
     });
@@ -62,13 +63,8 @@ pub fn keys(context: &SectionContext<'_>) -> Result<Findings> {
     Ok(findings)
 }
 
-/// Measures the memory of 200 k small hashes, lists, sets and sorted sets, each with ten members of ten
-/// bytes.
-///
-/// # Errors
-/// When a server fails.
-pub fn small_collections(context: &SectionContext<'_>) -> Result<Findings> {
-    let count = context.count(200_000);
+/// The name of each type of collection, and the command that makes one with ten members of ten bytes.
+pub fn small_types() -> [(&'static str, Template); 4] {
     let members: Vec<String> = (0..10).map(|index| format!("{index}{MEMBER}")).collect();
     let command = |name: &str, scores: bool, twice: bool| {
         let mut words = vec![name.to_owned(), "key:############".to_owned()];
@@ -80,15 +76,24 @@ pub fn small_collections(context: &SectionContext<'_>) -> Result<Findings> {
         }
         Template::of(&words)
     };
-    let types = [
+    [
         ("hash", command("HSET", false, true)),
         ("list", command("RPUSH", false, false)),
         ("set", command("SADD", false, false)),
         ("sorted set", command("ZADD", true, false)),
-    ];
+    ]
+}
+
+/// Measures the memory of 200 k small hashes, lists, sets and sorted sets, each with ten members of ten
+/// bytes.
+///
+/// # Errors
+/// When a server fails.
+pub fn small_collections(context: &SectionContext<'_>) -> Result<Findings> {
+    let count = context.count(200_000);
     let mut findings = Findings::default();
     let mut lines = Vec::new();
-    for (name, template) in types {
+    for (name, template) in small_types() {
         context.announce(&format!("small collections, {name}"));
         let bytes = on_fresh_servers(context, &template, count)?.map(|bytes| bytes / count as f64);
         findings.rows.push(Finding::of_ratio(

@@ -7,7 +7,7 @@ pub mod context;
 mod shard;
 /// redis-benchmark's tests.
 mod standard;
-/// Two workers against one.
+/// One to eight io-threads.
 mod workers;
 /// `appendfsync always`.
 mod always;
@@ -31,6 +31,8 @@ mod board;
 mod masters;
 /// Partitioned sorted sets.
 mod partitioned;
+/// The table on README's front page.
+mod front;
 
 use anyhow::{Result, bail};
 
@@ -51,7 +53,7 @@ pub struct Section {
 pub const SECTIONS: &[Section] = &[
     Section { name: "single", title: "One command per batch", run: standard::single },
     Section { name: "pipelined", title: "Sixteen commands per batch", run: standard::pipelined },
-    Section { name: "workers", title: "Two workers against one", run: workers::two },
+    Section { name: "workers", title: "One to eight io-threads", run: workers::one_to_eight },
     Section { name: "always", title: "`appendfsync always`: writes", run: always::writes },
     Section {
         name: "always-open",
@@ -82,6 +84,7 @@ pub const SECTIONS: &[Section] = &[
         title: "A sorted set over several masters",
         run: partitioned::sorted_sets,
     },
+    Section { name: "front", title: "README's table", run: front::table },
 ];
 
 /// The sections with these names, or all sections when there are no names. They come in the order of the

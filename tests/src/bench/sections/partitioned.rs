@@ -1,5 +1,5 @@
 //! Section about partitioned sorted sets: one of 20 M members over three masters, beside an ordinary one in
-//! one redis-server; and how the write rate grows with the number of masters.
+//! one peer; and how the write rate grows with the number of masters.
 
 use anyhow::Result;
 
@@ -30,7 +30,7 @@ fn measure(context: &SectionContext<'_>) -> Result<Findings> {
     let mut findings = Findings::default();
     if context.options.all {
         findings.paragraph(
-            "`--section partitioned` also compares a set of 20 M members over three masters with one in redis-server. That takes too long for `--all`.",
+            "`--section partitioned` also compares a set of 20 M members over three masters with one in the peer. That takes too long for `--all`.",
         );
     } else {
         measure_large_set(context, &mut findings)?;
@@ -66,7 +66,7 @@ fn measure_large_set(context: &SectionContext<'_>, findings: &mut Findings) -> R
         findings.rows.push(Finding::reported(
             &format!("{work}, a sorted set of {count} members over {MASTERS} masters"),
             format!(
-                "{:.0} requests/s, {:.0} µs of CPU each; one redis-server {:.0}, {:.0} µs",
+                "{:.0} requests/s, {:.0} µs of CPU each; one peer {:.0}, {:.0} µs",
                 pair[0].rate,
                 pair[0].cpu_us_of_all(),
                 pair[1].rate,
@@ -96,7 +96,7 @@ fn measure_large_set(context: &SectionContext<'_>, findings: &mut Findings) -> R
     findings.rows.push(Finding {
         work: "memory of a partitioned sorted set".to_owned(),
         measured: format!(
-            "the fullest master has **{largest:.3}**× its share; {:.0} bytes for each member on all masters together, redis-server {:.0}",
+            "the fullest master has **{largest:.3}**× its share; {:.0} bytes for each member on all masters together, the peer {:.0}",
             memory[0].iter().sum::<f64>(),
             memory[1][0]
         ),
@@ -105,7 +105,7 @@ fn measure_large_set(context: &SectionContext<'_>, findings: &mut Findings) -> R
     });
     findings.paragraph(&format!(
         "{CLIENTS} clients, one request at a time, closed loop. Those of the partitioned set are spread over its three masters, and each uses \
-         the set's name on its master. Masters, redis-server and load share all cores, so the CPU time for each request says more than the \
+         the set's name on its master. Masters, the peer and load share all cores, so the CPU time for each request says more than the \
          rate: on machines of their own the masters would work side by side."
     ));
     findings.table(&["", "", "requests/s", "p50 µs", "p99 µs", "CPU µs for each"], lines);

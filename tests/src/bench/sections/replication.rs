@@ -11,60 +11,69 @@ use super::shard::Shard;
 use crate::findings::{Bound, Finding, Findings, Verdict};
 use crate::load_generator::{self, Class, Outcome, Pace, Request, Template, Until};
 use crate::machine::{CoreChoice, cpu_seconds};
-use crate::servers::{Kind, Launch, Server};
+use crate::programs::Kind;
+use crate::servers::{Launch, Server};
 use crate::statistics::{Spread, median, short};
 
 /// Names of the variants, in the order in which they are measured.
 const VARIANTS: [&str; 4] = [
     "holdfast-server, write-ack in-sync",
     "holdfast-server, write-ack local",
-    "redis-server, no WAIT",
-    "redis-server, WAIT 1 after each SET",
+    "peer, no WAIT",
+    "peer, WAIT 1 after each SET",
 ];
 
-/// Compares in-sync writes with those of redis-server, with and without WAIT.
+/// Compares in-sync writes with those of the peer, with and without WAIT.
 ///
 /// # Errors
 /// When a server fails.
 pub fn in_sync(context: &SectionContext<'_>) -> Result<Findings> {
     // A master, a replica and the load share two cores; the scheduler distributes them.
-    context.cores.pin_this_process(CoreChoice::BothCores)?;
-    let result = measure_in_sync(context);
-    context.cores.pin_this_process(CoreChoice::LoadCore)?;
-    result
+    context.on_cores(CoreChoice::BothCores, || measure_in_sync(context))
+}
+
+/// Starts a master and its replica on both cores. `ack` is holdfast's `write-ack`.
+///
+/// # Errors
+/// When they do not form a shard.
+pub fn shard_on_both_cores(context: &SectionContext<'_>, kind: Kind, ack: &str) -> Result<Shard> {
+    let launch = Launch::of(kind).at(CoreChoice::BothCores).if_holdfast(&["--write-ack", ack]);
+    Shard::start(context, &launch, CoreChoice::BothCores)
+}
+
+/// Sends SETs to the master, one at a time from each client. With `waits`, `WAIT 1` follows each in the same
+/// packet.
+///
+/// # Errors
+/// When the master fails.
+pub fn single_writes(context: &SectionContext<'_>, shard: &Shard, waits: bool) -> Result<Outcome> {
+    let (set, wait) = (set_request(), Template::of(&["WAIT", "1", "0"]));
+    let (mut rng, keys) = (fastrand::Rng::new(), context.keys());
+    let next = Box::new(move |out: &mut Vec<u8>| {
+        set.write(out, rng.u64(..keys));
+        if waits {
+            wait.write(out, 0);
+        }
+        Request { kind: 0, replies: if waits { 2 } else { 1 } }
+    });
+    let mut classes = [Class { clients: CLIENTS, pipeline: 1, pace: Pace::Closed, next }];
+    load_generator::run(shard.master.port, 1, &mut classes, Until::Elapsed(context.seconds(2.0)))
 }
 
 fn measure_in_sync(context: &SectionContext<'_>) -> Result<Findings> {
-    let holdfast = |ack: &str| {
-        let launch = Launch::of(Kind::Holdfast).at(CoreChoice::BothCores);
-        Shard::start(context, &launch.with(Kind::Holdfast, &["--write-ack", ack]), CoreChoice::BothCores)
-    };
-    let redis =
-        || Shard::start(context, &Launch::of(Kind::Redis).at(CoreChoice::BothCores), CoreChoice::BothCores);
-    // redis-server replicates in the same way with and without WAIT, so one pair of processes serves both
+    let holdfast = |ack| shard_on_both_cores(context, Kind::Holdfast, ack);
+    let redis = || shard_on_both_cores(context, Kind::FIRST_PEER, "local");
+    // The peer replicates in the same way with and without WAIT, so one pair of processes serves both
     // variants.
     let (in_sync, local, plain) = (holdfast("in-sync")?, holdfast("local")?, redis()?);
     let shards = [&in_sync, &local, &plain, &plain];
-    let set = set_request();
-    let wait = Template::of(&["WAIT", "1", "0"]);
     let mut rounds: Vec<[Outcome; 4]> = Vec::new();
     for round in 0..context.rounds() {
         context.announce(&format!("in-sync replica, round {} of {}", round + 1, context.rounds()));
         let mut outcomes = [const { None }; 4];
         for step in 0..shards.len() {
             let index = (step + round) % shards.len();
-            let mut rng = fastrand::Rng::with_seed(round as u64);
-            let (keys, set, wait) = (context.keys(), &set, &wait);
-            let next = Box::new(move |out: &mut Vec<u8>| {
-                set.write(out, rng.u64(..keys));
-                if index == 3 {
-                    wait.write(out, 0);
-                }
-                Request { kind: 0, replies: if index == 3 { 2 } else { 1 } }
-            });
-            let mut classes = [Class { clients: CLIENTS, pipeline: 1, pace: Pace::Closed, next }];
-            let length = Until::Elapsed(context.seconds(3.0));
-            let outcome = load_generator::run(shards[index].master.port, 1, &mut classes, length);
+            let outcome = single_writes(context, shards[index], index == 3);
             outcomes[index] = Some(outcome.context(VARIANTS[index])?);
         }
         rounds.push(outcomes.map(|outcome| outcome.expect("each has been measured")));
@@ -77,14 +86,14 @@ fn measure_in_sync(context: &SectionContext<'_>) -> Result<Findings> {
     let mut findings = Findings::default();
     findings.rows.extend([
         Finding::of_ratio(
-            "in-sync replica on this machine against redis-server + replica without WAIT",
+            "in-sync replica on this machine against the peer + replica without WAIT",
             "rate",
             to(2),
             Bound::AtLeast(0.9),
             &figures(2),
         ),
         Finding::of_ratio(
-            "… against redis-server with WAIT 1 after each write",
+            "… against the peer with WAIT 1 after each write",
             "rate",
             to(3),
             Bound::AtLeast(2.0),
@@ -129,12 +138,12 @@ pub fn full_rate(context: &SectionContext<'_>) -> Result<Findings> {
     // The replica runs on the core of the load, so that the master has its core to itself, as in the run
     // without a replica.
     let launch = |kind| {
-        let launch = Launch::of(kind).without_rewrites().with(Kind::Holdfast, &["--write-ack", "local"]);
-        launch.with(Kind::Redis, &["--client-output-buffer-limit", "replica 0 0 0"])
+        let launch = Launch::of(kind).without_rewrites().if_holdfast(&["--write-ack", "local"]);
+        launch.unless_holdfast(&["--client-output-buffer-limit", "replica 0 0 0"])
     };
     let alone = context.start_both(launch)?;
     let shard = |kind| Shard::start(context, &launch(kind), CoreChoice::LoadCore);
-    let shards = [shard(Kind::Holdfast)?, shard(Kind::Redis)?];
+    let shards = [shard(Kind::Holdfast)?, shard(Kind::FIRST_PEER)?];
     let pairs = context.pairs("replica at the master's full write rate", |kind| {
         let without = full_writes(context, of_server(&alone, kind), None)?;
         let shard = of_server(&shards, kind);
@@ -157,13 +166,13 @@ pub fn full_rate(context: &SectionContext<'_>) -> Result<Findings> {
     findings.rows.push(Finding {
         work: work.to_owned(),
         measured: format!(
-            "largest lag **{:.0} ms** of the log ({:.1} MB), caught up {:.0} ms after the load; redis-server {:.0} ms ({:.1} MB), {:.0} ms",
+            "largest lag **{:.0} ms** of the log ({:.1} MB), caught up {:.0} ms after the load; the peer {:.0} ms ({:.1} MB), {:.0} ms",
             lag(Kind::Holdfast),
             own(&|[_, with]| with.lag_bytes / 1e6, Kind::Holdfast),
             caught_up(Kind::Holdfast),
-            lag(Kind::Redis),
-            own(&|[_, with]| with.lag_bytes / 1e6, Kind::Redis),
-            caught_up(Kind::Redis),
+            lag(Kind::FIRST_PEER),
+            own(&|[_, with]| with.lag_bytes / 1e6, Kind::FIRST_PEER),
+            caught_up(Kind::FIRST_PEER),
         ),
         goal: "keeps up: never over 1 s behind".to_owned(),
         verdict: Verdict::of(lag(Kind::Holdfast) <= 1000.0),
@@ -173,8 +182,8 @@ pub fn full_rate(context: &SectionContext<'_>) -> Result<Findings> {
         Some(spread) => Finding {
             work: work.to_owned(),
             measured: format!(
-                "cost in the master's CPU per request {spread} of its rate (redis-server {:.2}); rate with / without {:.2}",
-                median(cost(Kind::Redis)),
+                "cost in the master's CPU per request {spread} of its rate (peer {:.2}); rate with / without {:.2}",
+                median(cost(Kind::FIRST_PEER)),
                 own(&|[without, with]| with.rate / without.rate, Kind::Holdfast)
             ),
             goal: format!("cost to the master's rate {}", bound.text("")),
@@ -185,7 +194,7 @@ pub fn full_rate(context: &SectionContext<'_>) -> Result<Findings> {
     findings.paragraph(
         "SET, 16 at a time, closed loop; the master alone on its core, the replica on the core of the load. So the load is slower \
          beside a replica, and what the replica costs the master is judged by the master's CPU per request: 1 - without / with. \
-         holdfast with `write-ack local`, as redis-server replicates. Lag is the end of the master's log that the replica has not \
+         holdfast with `write-ack local`, as the peer replicates. Lag is the end of the master's log that the replica has not \
          acknowledged, read every 50 ms, in bytes and in time at the rate of the run.",
     );
     let lines = Kind::BOTH.map(|kind| {

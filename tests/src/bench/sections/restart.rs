@@ -10,17 +10,19 @@ use crate::findings::{Bound, Finding, Findings, Verdict};
 use crate::load_generator::{self, Pace, Until};
 use crate::machine::written_bytes;
 use crate::plots::{self, Series};
-use crate::servers::{Kind, Launch};
+use crate::programs::Kind;
+use crate::servers::Launch;
 use crate::statistics::{Spread, median, short};
 
-struct Restart {
+/// The result of one restart.
+pub struct Restart {
     data_bytes: f64,
     /// Bytes written to the disk, as the kernel counts them; `None` when it does not report them.
     written: Option<f64>,
     /// Seconds until PING is answered with PONG: the data on disk is loaded.
-    loaded_s: f64,
+    pub loaded_s: f64,
     /// Seconds until a key can be read.
-    serves_s: f64,
+    pub serves_s: f64,
 }
 
 /// Restarts each server with 1 M keys and 3 M updates; with `--ten-million`, also with 10 M keys.
@@ -44,17 +46,17 @@ pub fn after_kill(context: &SectionContext<'_>) -> Result<Findings> {
             what,
             ratios(&pairs, figure),
             Bound::AtMost(0.33),
-            &format!("{:.2} s against {:.2} s", own(figure, Kind::Holdfast), own(figure, Kind::Redis)),
+            &format!("{:.2} s against {:.2} s", own(figure, Kind::Holdfast), own(figure, Kind::FIRST_PEER)),
         ));
     }
     let amplification = |kind| -> Option<Spread> {
         let ratio = |restart: &Restart| Some(restart.written? / restart.data_bytes);
         Spread::of(pairs.iter().filter_map(|pair| ratio(of_server(pair, kind))).collect())
     };
-    findings.rows.push(match (amplification(Kind::Holdfast), amplification(Kind::Redis)) {
+    findings.rows.push(match (amplification(Kind::Holdfast), amplification(Kind::FIRST_PEER)) {
         (Some(holdfast), Some(redis)) => Finding::reported(
             "disk bytes written per byte of data (keys and values), these loads",
-            format!("{holdfast}, redis-server {redis}"),
+            format!("{holdfast}, the peer {redis}"),
         ),
         _ => Finding::reported("disk bytes written per byte of data", "not reported by the OS".to_owned()),
     });
@@ -94,7 +96,7 @@ pub fn after_kill(context: &SectionContext<'_>) -> Result<Findings> {
     }
     findings.paragraph(
         "Filled and updated 16 and 64 at a time, then a second of rest, kill -9, and a start on the same directory. Loaded: PING is answered with PONG. \
-         Serves: GET of a key is answered with its value; redis-server as a cluster node waits two seconds after a start before it \
+         Serves: GET of a key is answered with its value; the peer as a cluster node waits two seconds after a start before it \
          takes its slots up again, so both times are judged. Written: `write_bytes` of the process and its children, rewrites \
          and checkpoints included.",
     );
@@ -111,7 +113,11 @@ pub fn after_kill(context: &SectionContext<'_>) -> Result<Findings> {
     Ok(findings)
 }
 
-fn restart(context: &SectionContext<'_>, kind: Kind, keys: u64, updates: u64) -> Result<Restart> {
+/// Fills a fresh server, updates random keys, kills the server and starts it again.
+///
+/// # Errors
+/// When the server fails, or has lost keys.
+pub fn restart(context: &SectionContext<'_>, kind: Kind, keys: u64, updates: u64) -> Result<Restart> {
     let mut server = context.start(&Launch::of(kind))?;
     let template = set_request();
     context.fill(&server, &template, keys)?;

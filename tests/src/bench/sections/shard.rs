@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 
 use super::context::SectionContext;
 use crate::machine::CoreChoice;
-use crate::servers::{Kind, Launch, Server, field};
+use crate::servers::{Launch, Server, field};
 
 /// How long a shard may take to form.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -26,11 +26,10 @@ impl Shard {
     /// # Errors
     /// When they do not form a shard.
     pub fn start(context: &SectionContext<'_>, launch: &Launch, replica_core: CoreChoice) -> Result<Self> {
-        let launch =
-            launch.clone().without_rewrites().with(Kind::Redis, &["--repl-diskless-sync-delay", "0"]);
+        let launch = launch.clone().without_rewrites().unless_holdfast(&["--repl-diskless-sync-delay", "0"]);
         let master = context.start(&launch)?;
         let replica = Server::start_alone(&launch.clone().at(replica_core), &context.below, context.cores)?;
-        // redis-server learns of its master by gossip and refuses CLUSTER REPLICATE until then, so repeat
+        // The peer learns of its master by gossip and refuses CLUSTER REPLICATE until then, so repeat
         // each command.
         let until_ok = |words: &[&str]| -> Result<()> {
             let deadline = Instant::now() + PATIENCE;
@@ -48,8 +47,7 @@ impl Shard {
         until_ok(&["CLUSTER", "REPLICATE", &id])?;
         let shard = Self { master, _replica: replica };
         // holdfast has an in-sync set, except with `write-ack local`.
-        let has_in_sync_set =
-            launch.kind == Kind::Holdfast && !launch.options.iter().any(|word| word == "local");
+        let has_in_sync_set = launch.kind.is_holdfast() && !launch.options.iter().any(|word| word == "local");
         shard.wait_until_followed(has_in_sync_set)?;
         Ok(shard)
     }
@@ -69,7 +67,7 @@ impl Shard {
         }
     }
 
-    /// Bytes of the log (redis-server: of its backlog) that the replica has not acknowledged.
+    /// Bytes of the log (peer: of its backlog) that the replica has not acknowledged.
     ///
     /// # Errors
     /// When the master does not answer, or INFO has no offsets.
