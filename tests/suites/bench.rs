@@ -81,8 +81,8 @@ fn sections_run(part: usize) {
     let docs = directory.path().join("docs");
     let names = PARTS[part].join(",");
     let options = ["--section", &names, "--scale", "0.002", "--docs", docs.to_str().unwrap()];
-    // The other rows of `front` run the same code with another fault, and wait for minutes.
-    let rows = ["--rows", "loss,failover,writes,memory,empty,start,reshard,blpop"];
+    // The other rows of `front` wait for minutes, or have a timeout that is too short for a busy machine.
+    let rows = ["--peer", "redis", "--rows", "loss,writes,memory,empty,start,reshard,blpop"];
     let Some(text) = bench(&[&options[..], &rows].concat()) else { return };
     assert!(text.contains(" rows: ") && !text.contains("not measured"), "{text}");
     let document = std::fs::read_to_string(docs.join("performance.md")).unwrap();

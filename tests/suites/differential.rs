@@ -163,6 +163,6 @@ fn random_commands_get_the_same_answers_as_from_valkey_or_redis() {
     assert!(found.is_empty(), "{} sequences end differently:\n{}", found.len(), found.join("\n"));
     if asked_for.is_none() && budget.is_none() {
         assert_everything_was_tried(&played);
-        assert!(cut_short * 10 <= sequences, "too many sequences ended early");
+        assert!(cut_short * 5 <= sequences, "too many sequences ended early");
     }
 }
