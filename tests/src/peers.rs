@@ -1,4 +1,4 @@
-//! Finds the servers that holdfast is compared with: Valkey, the newest Redis, and the redis-server in `PATH`.
+//! Finds the servers to compare holdfast with: Valkey, the newest Redis, and the redis-server in `PATH`.
 //! `.ci/run` installs the first two below `$HOLDFAST_PEERS`, as `valkey/bin/valkey-server` and
 //! `redis/bin/redis-server`. A server that is not there is looked for in `PATH`.
 

@@ -1,6 +1,6 @@
 //! Random sequences of data commands, transactions and scripts, and kills of the node: a node must answer as
 //! Valkey 9.1 or Redis 8.8 does. Where one of them is missing (`tests/src/peers.rs`), it must answer as the
-//! redis-server in `PATH` does. An ordinary run always has the same sequences, and `.ci/long` has more of them.
+//! redis-server in `PATH` does. An ordinary run always has the same sequences, and `.ci/long` has more.
 //! `HOLDFAST_TEST_SEED` runs the one with this seed. `HOLDFAST_TEST_SECONDS` runs sequences for this long,
 //! from a random seed on. `HOLDFAST_TEST_WITHOUT=lcs,exec junk` leaves out commands that begin with these
 //! texts: known differences, which would hide others.

@@ -106,7 +106,7 @@ pub fn versions() -> String {
 }
 
 /// The commit of the sources that this binary was built from. git is asked now, because a build script would
-/// link all tests again after each commit. So the answer also says when the sources are newer than the binary.
+/// link all tests again after each commit. So the answer says if the sources are newer than the binary.
 fn commit() -> String {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let git = |words: &[&str]| {

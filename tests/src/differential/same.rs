@@ -27,8 +27,8 @@ pub struct Judge {
 }
 
 impl Judge {
-    /// Whether the node's reply says the same as one of the peers' replies. In a transaction or a script, each
-    /// command may be answered like another peer.
+    /// Whether the node's reply says the same as one of the peers' replies. In a transaction or a script,
+    /// each command may be answered like another peer.
     pub fn same_as_one(self, question: &Question, ours: &Reply, theirs: &[&Reply]) -> bool {
         match (question, ours) {
             (Question::Several(questions), Reply::Array(ours)) => {
