@@ -31,16 +31,14 @@ pub fn normalized(words: &[Vec<u8>], mut reply: Reply) -> Reply {
                 }
             }
         }
-        b"sscan" | b"scan" => {
-            if let Some([_, page]) = reply.elements().map(Vec::as_mut_slice) {
-                page.elements().expect("a page is an array").sort();
-            }
-        }
+        b"sscan" | b"scan" => sort_page(&mut reply),
+        b"zscan" | b"hscan" if wants_only_names(words) => sort_page(&mut reply),
         b"zscan" | b"hscan" => {
             if let Some([_, page]) = reply.elements().map(Vec::as_mut_slice) {
                 sort_pairs(page);
             }
         }
+        b"xreadgroup" => forget_idle_times(&mut reply),
         _ => {}
     }
     reply
@@ -84,6 +82,27 @@ fn forget_consumers(reply: &mut Reply) {
 /// Whether HRANDFIELD's fields and values are in one flat array, as in RESP2.
 fn is_flat_pairs(words: &[Vec<u8>], reply: &Reply) -> bool {
     matches!(reply, Reply::Array(elements) if words.len() == 4 && matches!(elements.first(), Some(Reply::Bulk(_))))
+}
+
+/// Removes the idle times of the entries that `XREADGROUP … CLAIM` returns.
+fn forget_idle_times(reply: &mut Reply) {
+    match reply.elements().map(Vec::as_mut_slice) {
+        Some([_id, _fields, Reply::Integer(idle_ms), _deliveries]) => *idle_ms = 0,
+        Some(elements) => elements.iter_mut().for_each(forget_idle_times),
+        None => {}
+    }
+}
+
+/// Whether a scan ends with NOVALUES or NOSCORES.
+fn wants_only_names(words: &[Vec<u8>]) -> bool {
+    matches!(words[words.len() - 1].to_ascii_lowercase().as_slice(), b"novalues" | b"noscores")
+}
+
+/// Sorts the elements that a scan has returned.
+fn sort_page(reply: &mut Reply) {
+    if let Some([_, page]) = reply.elements().map(Vec::as_mut_slice) {
+        page.elements().expect("a page is an array").sort();
+    }
 }
 
 /// Sorts a flat sequence of pairs.
