@@ -11,8 +11,9 @@ use holdfast_cluster::change::{Change, Outcome};
 use holdfast_cluster::interface::Settings;
 use holdfast_cluster::join::Target;
 use holdfast_cluster::shard_register::Pending;
+use holdfast_cluster::slot_orders::{SlotOrders, SlotRequest};
 use holdfast_cluster::view::{Routes, View};
-use holdfast_ids::{NodeId, SlotRange};
+use holdfast_ids::{NodeId, SlotId, SlotRange};
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::repair::sources::ByteSource;
 use tokio::sync::watch;
@@ -184,6 +185,11 @@ impl Handle {
         self.status.moves.list()
     }
 
+    /// Looks at the slots that this master was ordered to give away.
+    pub fn with_orders<R>(&self, look: impl FnOnce(&SlotOrders) -> R) -> R {
+        look(&self.status.orders.borrow())
+    }
+
     // ---- published messages ----
 
     /// Sends a message that a client published to the other nodes, at most once. Never waits: it drops the
@@ -266,25 +272,36 @@ impl Handle {
         self.send_request(Request::Core(Ask::Change(change))).await
     }
 
-    /// Moves slots of one shard to another master; they are served all the while. Returns when they have
-    /// moved, or at once if `is_waited_for` is false.
-    pub async fn move_slots(
-        &self,
-        name: MoveName,
-        slots: Vec<SlotRange>,
-        to: NodeId,
-        is_waited_for: bool,
-    ) -> Result<(), String> {
-        self.send_request(Request::MoveSlots { request: MoveRequest { name, slots, to }, is_waited_for })
-            .await
-            .map(|_| ())
+    /// Begins to move slots of one shard to another master; they are served all the while.
+    pub async fn move_slots(&self, name: MoveName, slots: Vec<SlotRange>, to: NodeId) -> Result<(), String> {
+        let request = MoveRequest { name, slots, to };
+        self.send_request(Request::MoveSlots { request, is_waited_for: false }).await.map(drop)
+    }
+
+    /// Has one slot moved. Returns when it has, or when its master has committed the order:
+    /// [`holdfast_cluster::slot_orders`] says which.
+    pub async fn order_slot(&self, request: SlotRequest) -> Result<(), String> {
+        self.send_request(Request::OrderSlot(request)).await.map(drop)
+    }
+
+    /// Deletes this master's orders for the slots that `is_meant` selects. A move that has begun goes on.
+    pub async fn withdraw_orders(&self, is_meant: impl Fn(&SlotId) -> bool) -> Result<(), String> {
+        let slots: Vec<SlotId> =
+            self.with_orders(|orders| orders.all().keys().copied().filter(is_meant).collect());
+        if slots.is_empty() {
+            return Ok(());
+        }
+        self.send_request(Request::WithdrawOrders(slots)).await.map(drop)
     }
 
     /// Gives up all moves of slots from and to this node, except one whose change of owner is being decided.
     /// Returns these moves when they have ended, each with its last stage.
     pub async fn cancel_moves(&self) -> Result<Vec<SlotMove>, String> {
-        let under_way = self.moves().into_iter().filter(|one| !one.stage.is_over());
-        let under_way: BTreeSet<MoveName> = under_way.map(|one| one.name).collect();
+        let names = || self.moves().into_iter().filter(|one| !one.stage.is_over()).map(|one| one.name);
+        let mut under_way: BTreeSet<MoveName> = names().collect();
+        // The orders go first. Otherwise they would begin the next move.
+        self.withdraw_orders(|_| true).await?;
+        under_way.extend(names());
         self.send_request(Request::CancelMoves).await?;
         let asked_ms = platform::now_ms();
         loop {

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use holdfast_cluster::asks::{self, Ask, AskError, ProposalError, Ticket};
 use holdfast_cluster::change::{NodeAddress, Outcome};
 use holdfast_cluster::interface::Settings;
+use holdfast_cluster::slot_orders::SlotRequest;
+use holdfast_ids::SlotId;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::status::moves::MoveRequest;
@@ -36,6 +38,11 @@ pub enum Request {
         /// Whether the answer comes when the slots have moved; else it comes at once.
         is_waited_for: bool,
     },
+    /// Move one slot, now or together with others. The outcome is [`Outcome::Done`] if it has moved, and
+    /// [`Outcome::Unchanged`] if its master has committed the order.
+    OrderSlot(SlotRequest),
+    /// Delete this master's orders for these slots.
+    WithdrawOrders(Vec<SlotId>),
     /// Give up all moves of slots, except one whose change of owner is being decided.
     CancelMoves,
     /// CONFIG SET of a directive that the cluster core uses.

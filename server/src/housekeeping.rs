@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use holdfast_cluster::view::Owner;
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_storage::expiry;
 use holdfast_storage::keyspace::ExpiredFields;
@@ -125,8 +124,7 @@ pub async fn once_a_second(node: Arc<Node>) {
         node.note_sample(client_memory::of_all(&node.clients), rate);
         keep_to_maxmemory(&node);
         if let Some(cluster) = &node.cluster {
-            let view = cluster.view();
-            node.slot_marks.remove_outdated(|slot| matches!(view.owner(slot), Owner::Me(_)));
+            node.slot_marks.remove_outdated(&cluster.view(), platform::monotonic_ms());
         }
         close_idle_clients(&node);
         close_slow_readers(&node, platform::wall_clock_ms());

@@ -15,6 +15,7 @@ mod target;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use holdfast_cluster::slot_orders::SlotRequest;
 use holdfast_cluster::view::Owner;
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use holdfast_storage::log::AppendError;
@@ -35,6 +36,7 @@ use crate::node::Node;
 use crate::platform;
 use crate::resp::{Arguments, Protocol};
 use crate::session::Session;
+use crate::slot_marks::{Mark, Marked};
 
 use target::{Address, Target};
 
@@ -199,8 +201,8 @@ pub fn command(
 }
 
 /// If the key's slot is marked as migrating to the target node (CLUSTER SETSLOT … MIGRATING), the whole slot
-/// is moved at once, so that it is never in two places. `redis-cli --cluster reshard` then finds no more keys
-/// in it. `None`: the slot has no such mark.
+/// moves, so that it is never in two places. `redis-cli --cluster reshard` then finds no more keys in it,
+/// even if the move is only ordered. `None`: the slot has no such mark.
 fn move_marked_slot(
     node: &Arc<Node>,
     session: &Session,
@@ -209,7 +211,9 @@ fn move_marked_slot(
     let Some(cluster) = &node.cluster else { return Ok(None) };
     let Some(index) = keys::key_indexes(CommandId::Migrate, arguments).next() else { return Ok(None) };
     let slot = SlotId::of_key(arguments[index]);
-    let Some(to) = node.slot_marks.migration_target(slot) else { return Ok(None) };
+    let Some(Marked { mark: Mark::Migrating(to), position }) = node.slot_marks.of(slot) else {
+        return Ok(None);
+    };
     let view = cluster.view();
     let is_target = view.node(to).is_some_and(|there| {
         let address = &there.record.address;
@@ -220,11 +224,12 @@ fn move_marked_slot(
     if !is_target {
         return Ok(None);
     }
-    let (moved, node) = (moves::assign_or_move(cluster.clone(), &view, slot, to), node.clone());
+    let moved = moves::assign_or_move(node, cluster.clone(), SlotRequest { slot, to, position });
+    let node = node.clone();
     Ok(Some(Next::ok_later(session.protocol, async move {
         let done = moved.await;
         if done.is_ok() {
-            node.slot_marks.mark(slot, None);
+            node.slot_marks.take(slot);
         }
         done.map_err(|text| CommandError::Text(text.into()))
     })))

@@ -16,6 +16,7 @@ use crate::command_table::{CommandError, CommandId};
 use crate::key_event_queue::Publication;
 use crate::pubsub::{Channels, SubscriptionKind};
 use crate::resp::{Arguments, Protocol, ReplyWriter};
+use crate::slot_marks::Marked;
 use crate::stats::Stats;
 use crate::tracking::{Caching, TrackingMode};
 
@@ -176,6 +177,8 @@ pub struct Session {
     pub no_touch: bool,
     /// Set when the next request was blocked before: its position in the queue.
     pub queue_position: Option<QueuePosition>,
+    /// The last mark that it has given a slot (CLUSTER SETSLOT).
+    pub last_mark: Option<Marked>,
     /// Its subscriptions.
     pub subscriptions: Subscriptions,
     /// For which keys the client is notified (CLIENT TRACKING); `None`: it has no cache.
@@ -208,6 +211,7 @@ impl Session {
             watching: Watching::default(),
             no_touch: false,
             queue_position: None,
+            last_mark: None,
             subscriptions: Subscriptions::default(),
             tracking_mode: None,
             caching: Caching::Unset,

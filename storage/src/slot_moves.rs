@@ -6,6 +6,7 @@
 //! :moving   "out " shard        the slot is moving to that shard; its keys here are deleted when that shard owns it
 //!           "in " shard         some of its data have come from that shard; they are deleted unless the rest comes
 //!           "whole " shard      all of its data but the latest writes have come from that shard; they are deleted if it stays there
+//! :ordered  shard               a client was told that the slot will move to that shard; the master sees to it
 //! :tokens   integer, as text    added to this shard's own numbers, so that fencing tokens exceed those of earlier shards
 //! ```
 //!
@@ -20,6 +21,8 @@ use crate::types::ValueRef;
 
 /// Key of the note that the slot is moving between two shards.
 pub(crate) const MOVING: &[u8] = b":moving";
+/// Key of the note that the slot is to move to another shard.
+pub(crate) const ORDERED: &[u8] = b":ordered";
 /// Key of the number that is added to the slot's fencing tokens.
 pub(crate) const TOKENS: &[u8] = b":tokens";
 
@@ -57,6 +60,12 @@ impl MoveNote {
             _ => None,
         }
     }
+}
+
+/// Reads the note [`ORDERED`]: the shard to which the slot is to move.
+pub(crate) fn ordered_to(notes: &Keyspace) -> Option<ShardId> {
+    let Some(ValueRef::String(text)) = notes.peek(ORDERED, 0) else { return None };
+    std::str::from_utf8(text.bytes(&mut itoa::Buffer::new())).ok()?.parse().ok()
 }
 
 /// Whether this key of [`holdfast_ids::DatabaseId::SYSTEM`] is a note about a slot's move, not a function
@@ -111,6 +120,7 @@ mod tests {
         let mut written = samples::of_each(&notes, |note| note.text().into_bytes());
         written.push(("key of the note".to_owned(), MOVING.to_vec()));
         written.push(("key of the tokens".to_owned(), TOKENS.to_vec()));
+        written.push(("key of the order".to_owned(), ORDERED.to_vec()));
         samples::check("slot-notes", &written);
         for note in notes {
             let mut keys = Keyspace::default();

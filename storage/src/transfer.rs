@@ -19,7 +19,7 @@ use crate::log::AppendError;
 use crate::mutation::{DecodeError, DeleteReason, Expiry, Mutation, decode_body};
 use crate::platform::clock;
 use crate::platform::sabotage::{self, Switch};
-use crate::slot_moves::{MOVING, MoveNote, TOKENS, next_token, tokens_above};
+use crate::slot_moves::{MOVING, MoveNote, ORDERED, TOKENS, next_token, ordered_to, tokens_above};
 use crate::slots::{LockedSlots, MoveState, Scratch, Slot};
 use crate::store::Store;
 use crate::types::value_format::VALUE_FORMAT_VERSION;
@@ -173,6 +173,8 @@ impl IncomingSlots {
         for &slot in slots {
             let begun = change(store, slot, &mut arrival.scratch, |set| {
                 set.flush_moving_data(slot);
+                // An order from the slot's last time here must not send it away again.
+                delete_note(set, slot, ORDERED)?;
                 note_move(set, slot, MoveNote::In(from))
             });
             if let Err(error) = begun {
@@ -294,9 +296,7 @@ impl IncomingSlots {
     pub fn complete(&mut self, store: &Store, tokens: &[(SlotId, i64)]) -> Result<Lsn, TransferError> {
         self.nearly_complete(store, tokens)?;
         self.hold(store);
-        let end = store.log().end().lsn;
-        store.log().write_up_to(end)?;
-        Ok(end)
+        write_log(store)
     }
 
     /// Commands for the slots wait from now on, because it is being decided whether they become this shard's.
@@ -319,7 +319,7 @@ impl IncomingSlots {
         let dropped = slots.iter().try_for_each(|&slot| {
             change(store, slot, &mut self.scratch, |set| {
                 set.flush_moving_data(slot);
-                delete_move_note(set, slot)
+                delete_note(set, slot, MOVING)
             })
         });
         self.leave(store);
@@ -362,9 +362,7 @@ impl OutgoingSlots {
             }
             change(store, slot, &mut scratch, |set| note_move(set, slot, MoveNote::Out(to)))?;
         }
-        let end = store.log().end().lsn;
-        store.log().write_up_to(end)?;
-        Ok((Self { slots, closed: AtomicUsize::new(0) }, end))
+        Ok((Self { slots, closed: AtomicUsize::new(0) }, write_log(store)?))
     }
 
     /// Closes the slots: commands for them wait from now on. Returns the end of the log, which has all of
@@ -415,7 +413,7 @@ impl OutgoingSlots {
                 if is_gone(slot) {
                     set.flush_moving_data(slot);
                 }
-                delete_move_note(set, slot)
+                delete_note(set, slot, MOVING)
             })
         });
         self.open(store);
@@ -458,11 +456,49 @@ pub fn finish_old_moves(store: &Store, owner: &dyn Fn(SlotId) -> SlotOwner) -> R
                     emptied += 1;
                 }
             }
-            delete_move_note(set, id)
+            delete_note(set, id, MOVING)
         })?;
     }
     store.log().write_up_to(store.log().end().lsn)?;
     Ok(emptied)
+}
+
+/// Notes that the slot is to move to the shard `to`. Returns the LSN up to which the log has to be committed
+/// so that every later master finds the order.
+///
+/// # Errors
+/// When this node cannot write.
+pub fn note_order(store: &Store, slot: SlotId, to: ShardId) -> Result<Lsn, TransferError> {
+    let value = to.to_string().into_bytes().into();
+    let note = Mutation::SetString { key: ORDERED.into(), value, expiry: Expiry::Clear };
+    change(store, slot, &mut Scratch::default(), |set| write_note(set, slot, &note))?;
+    write_log(store)
+}
+
+/// Deletes the notes of [`note_order`]. Returns the LSN up to which the log has to be committed for that.
+///
+/// # Errors
+/// When this node cannot write. Some of the notes may be deleted then.
+pub fn delete_orders(store: &Store, slots: &[SlotId]) -> Result<Lsn, TransferError> {
+    let mut scratch = Scratch::default();
+    for &slot in slots {
+        change(store, slot, &mut scratch, |set| delete_note(set, slot, ORDERED))?;
+    }
+    write_log(store)
+}
+
+/// The slots with a note of [`note_order`], each with the shard that is to get it.
+pub fn noted_orders(store: &Store) -> Vec<(SlotId, ShardId)> {
+    let order =
+        |id| store.slots().with(id, |slot| Some((id, ordered_to(slot.keyspace(DatabaseId::SYSTEM))?)));
+    SlotId::all().filter_map(order).collect()
+}
+
+/// Writes all records that were appended. Returns the end of the log.
+fn write_log(store: &Store) -> Result<Lsn, TransferError> {
+    let end = store.log().end().lsn;
+    store.log().write_up_to(end)?;
+    Ok(end)
 }
 
 /// Changes a slot that is moving. Commits what was changed even when `work` fails, so that memory and log
@@ -495,9 +531,8 @@ fn note_move(set: &mut LockedSlots<'_>, slot: SlotId, moving: MoveNote) -> Resul
     write_note(set, slot, &Mutation::SetString { key: MOVING.into(), value, expiry: Expiry::Clear })
 }
 
-/// Deletes the note that the slot is moving.
-fn delete_move_note(set: &mut LockedSlots<'_>, slot: SlotId) -> Result<(), TransferError> {
-    write_note(set, slot, &Mutation::Delete { key: MOVING.into(), reason: DeleteReason::Command })
+fn delete_note(set: &mut LockedSlots<'_>, slot: SlotId, key: &[u8]) -> Result<(), TransferError> {
+    write_note(set, slot, &Mutation::Delete { key: key.into(), reason: DeleteReason::Command })
 }
 
 /// Writes the note with the number that is added to the slot's tokens.

@@ -71,6 +71,19 @@ fn begin_arrival(to: &Store) -> Result<IncomingSlots, TransferError> {
     IncomingSlots::begin(to, FROM, &[slot()], &|_| true)
 }
 
+#[test]
+fn an_order_lasts_until_it_is_deleted_or_its_slot_comes_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path());
+    note_order(&store, slot(), TO).unwrap();
+    assert_eq!(noted_orders(&store), [(slot(), TO)]);
+    delete_orders(&store, &[slot()]).unwrap();
+    assert_eq!(noted_orders(&store), []);
+    note_order(&store, slot(), TO).unwrap();
+    begin_arrival(&store).unwrap();
+    assert_eq!(noted_orders(&store), []);
+}
+
 fn owner(owner: SlotOwner) -> impl Fn(SlotId) -> SlotOwner {
     move |_| owner
 }

@@ -23,6 +23,9 @@ mod growth;
 /// `redis-cli --cluster reshard`, `rebalance`, `fix` and `import`.
 #[path = "slot_moves/redis_cli.rs"]
 mod redis_cli;
+/// Orders for one slot after the other, which are answered before the slots have moved.
+#[path = "slot_moves/orders.rs"]
+mod orders;
 /// `holdfast cluster rebalance`, and slots that move by themselves.
 #[path = "slot_moves/rebalance.rs"]
 mod rebalance;

@@ -107,6 +107,8 @@ pub mod registry;
 pub mod registry_delta;
 /// The outcome of a proposed move of slots to another shard.
 pub mod slot_move;
+/// Orders to give single slots away: which a master takes, when it answers, and what it moves together.
+pub mod slot_orders;
 /// Chooses the members of the metadata group: voters, one per zone, an odd number, spread; and standbys.
 pub mod voters;
 /// Disaster recovery: a new registry for the survivors when a majority of voters is gone for good.

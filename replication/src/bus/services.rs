@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use holdfast_cluster::change::Outcome;
-use tokio::sync::{mpsc, oneshot};
+use holdfast_cluster::slot_orders::SlotRequest;
+use holdfast_ids::SlotId;
 
 use super::config::AcceptServer;
 use crate::links::connect::BusConnection;
@@ -12,7 +13,7 @@ use crate::platform;
 use crate::pubsub::PubSub;
 use crate::requests::{Answer, RequestFailure};
 use crate::status::moves::MoveRequest;
-use crate::transfer::{self, MoveContext, MoveOrder, MoveSource};
+use crate::transfer::{self, MoveContext, MoveQueue, OrderKeeper, OwnerLine};
 
 /// These services of one node.
 pub struct Services {
@@ -25,8 +26,9 @@ pub struct Services {
     pub accept_server: AcceptServer,
     /// What moves of slots need, in both directions.
     move_context: Arc<MoveContext>,
-    /// Orders to move slots away, each with the number of cancellations so far.
-    moves: mpsc::UnboundedSender<(MoveOrder, u64)>,
+    moves: MoveQueue,
+    orders: Arc<OrderKeeper>,
+    owner_line: Arc<OwnerLine>,
 }
 
 impl Services {
@@ -37,13 +39,13 @@ impl Services {
         accept_server: AcceptServer,
         move_context: Arc<MoveContext>,
     ) -> Self {
-        let (moves, moves_ordered) = mpsc::unbounded_channel();
+        let moves = thread.enter(|| MoveQueue::start(move_context.clone()));
+        let orders = Arc::new(OrderKeeper::new(move_context.clone(), moves.clone()));
         thread.enter(|| {
-            let cancellations = move_context.cancellations.subscribe();
-            platform::spawn(MoveSource::run(move_context.clone(), moves_ordered, cancellations));
+            platform::spawn(orders.clone().run());
             platform::spawn(move_context.clone().end_interrupted_moves());
         });
-        Self { thread, pubsub, accept_server, move_context, moves }
+        Self { thread, pubsub, accept_server, move_context, moves, orders, owner_line: Arc::default() }
     }
 
     /// Receives the messages that are published on another node.
@@ -59,28 +61,48 @@ impl Services {
     /// Moves slots to another master. If this node is their master, it is the source; else their master is
     /// asked. `answer` gets the result when they have moved.
     pub fn move_slots(&self, request: MoveRequest, answer: Option<Answer>) {
-        let context = &self.move_context;
-        let registry = context.group_state.borrow().registry.clone();
-        let me = context.me.identity().node;
-        let owner = request.slots.first().and_then(|range| registry.slots.owner(range.first));
-        let is_mine = registry
-            .shard_of(me)
-            .is_some_and(|(shard, register)| Some(shard) == owner && register.master == me);
-        let (moved, has_moved) = oneshot::channel();
-        if is_mine {
-            let order = MoveOrder::new(context, request, Some(moved));
-            // If the task that gives slots away has ended, this fails, and `has_moved` ends with an error.
-            self.moves.send((order, *context.cancellations.borrow())).ok();
+        if request.slots.first().is_some_and(|range| self.is_master_of(range.first)) {
+            self.answer_with(answer, self.moves.add(request));
         } else {
-            let owner_answer = transfer::ask_owner(context.clone(), request);
-            self.thread.enter(|| platform::spawn(async move { moved.send(owner_answer.await).ok() }));
+            self.answer_with(answer, transfer::ask_owner(self.move_context.clone(), request));
         }
-        let Some(answer) = answer else { return };
-        platform::spawn(async move {
-            let stopping = || RequestFailure::OutcomeUnknown("ERR the node is stopping".into());
-            let result = has_moved.await.unwrap_or_else(|_| Err(stopping()));
-            answer.send(result.map(|()| Outcome::Done)).ok();
-        });
+    }
+
+    /// Moves one slot, or has its master take the order.
+    pub fn order_slot(&self, request: SlotRequest, answer: Answer) {
+        let (context, orders, line) =
+            (self.move_context.clone(), self.orders.clone(), self.owner_line.clone());
+        let is_mine = self.is_master_of(request.slot);
+        let serving = async move {
+            let outcome =
+                if is_mine { orders.serve(request).await } else { line.order(&context, request).await };
+            answer.send(outcome).ok();
+        };
+        self.thread.enter(|| platform::spawn(serving));
+    }
+
+    /// Deletes this master's orders for these slots.
+    pub fn withdraw_orders(&self, slots: Vec<SlotId>, answer: Answer) {
+        let orders = self.orders.clone();
+        self.answer_with(Some(answer), async move { orders.withdraw(slots).await });
+    }
+
+    fn is_master_of(&self, slot: SlotId) -> bool {
+        let (registry, me) = (self.move_context.registry(), self.move_context.me.identity().node);
+        let own = registry.shard_of(me).filter(|(_, register)| register.master == me);
+        own.is_some_and(|(shard, _)| registry.slots.owner(slot) == Some(shard))
+    }
+
+    fn answer_with(
+        &self,
+        answer: Option<Answer>,
+        work: impl Future<Output = Result<(), RequestFailure>> + Send + 'static,
+    ) {
+        let answering = async move {
+            let result = work.await.map(|()| Outcome::Done);
+            answer.map(|answer| answer.send(result).ok())
+        };
+        self.thread.enter(|| platform::spawn(answering));
     }
 
     /// Gives up all moves of slots, except one whose change of owner is being decided.

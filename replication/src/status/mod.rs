@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use arc_swap::{ArcSwap, Cache};
+use holdfast_cluster::slot_orders::SlotOrders;
 use holdfast_cluster::view::{Routes, View};
 use holdfast_ids::NodeId;
 use parking_lot::Mutex;
@@ -25,6 +26,8 @@ use replication::{CatchUps, MasterLink, ReplicaInfo};
 pub struct Status {
     /// The moves of slots.
     pub moves: MoveList,
+    /// The slots that this master was ordered to give away.
+    pub orders: watch::Sender<SlotOrders>,
     view: ArcSwap<View>,
     routes: Arc<ArcSwap<Routes>>,
     is_replica: AtomicBool,
@@ -49,6 +52,7 @@ impl Status {
         let is_replica = view.myself().is_some_and(|me| me.replica_of.is_some());
         Arc::new(Self {
             moves: MoveList::default(),
+            orders: watch::Sender::default(),
             routes: Arc::new(ArcSwap::new(view.routes.clone())),
             view: ArcSwap::new(view),
             is_replica: AtomicBool::new(is_replica),

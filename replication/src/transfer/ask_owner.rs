@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use holdfast_ids::{NodeId, SlotRange};
+use holdfast_cluster::change::Outcome;
+use holdfast_cluster::slot_orders::SlotRequest;
+use holdfast_ids::{NodeId, SlotId, SlotRange};
+use parking_lot::Mutex;
 
 use super::context::MoveContext;
 use crate::links::connect::{BusConnection, connect};
@@ -52,7 +55,64 @@ async fn move_slots(
     slots: Vec<SlotRange>,
     to: NodeId,
 ) -> Result<(), RequestFailure> {
-    let refused = |why: &str| RequestFailure::Refused(format!("ERR {why}"));
+    let Some(master) = master_to_ask(context, &slots, to)? else { return Ok(()) };
+    let question = Message::Ask { name: name.to_vec(), slots: slots.clone(), to };
+    let answer = async { ask(context, &mut dial(context, master).await?, &question).await };
+    conclude(context, answer.await, slots[0].first, to).await.map(drop)
+}
+
+/// Passes orders for single slots to their masters. A tool gives thousands in a row, so the last connection
+/// is kept.
+#[derive(Default)]
+pub struct OwnerLine(Mutex<Option<BusConnection>>);
+
+impl OwnerLine {
+    /// As [`OrderKeeper::serve`](super::orders::OrderKeeper::serve), for a slot of another master.
+    ///
+    /// # Errors
+    /// The same, and when that master does not answer.
+    pub async fn order(
+        &self,
+        context: &MoveContext,
+        request: SlotRequest,
+    ) -> Result<Outcome, RequestFailure> {
+        let SlotRequest { slot, to, position } = request;
+        let Some(master) = master_to_ask(context, &SlotRange::fold([slot]), to)? else {
+            return Ok(Outcome::Done);
+        };
+        let question = Message::Order { slot: slot.number(), to, position };
+        conclude(context, self.ask(context, master, &question).await, slot, to).await
+    }
+
+    async fn ask(
+        &self,
+        context: &MoveContext,
+        master: NodeId,
+        question: &Message<'_>,
+    ) -> Result<Answer, PeerError> {
+        let kept = self.0.lock().take().filter(|kept| kept.peer == master);
+        if let Some(mut kept) = kept {
+            match ask(context, &mut kept, question).await {
+                // The master closes a connection that is idle. An order may be given twice.
+                Err(PeerError::Ended | PeerError::Frame(_) | PeerError::Silent(_)) => {}
+                answer => return answer.inspect(|_| *self.0.lock() = Some(kept)),
+            }
+        }
+        let mut new = dial(context, master).await?;
+        ask(context, &mut new, question).await.inspect(|_| *self.0.lock() = Some(new))
+    }
+}
+
+fn refused(why: &str) -> RequestFailure {
+    RequestFailure::Refused(format!("ERR {why}"))
+}
+
+/// The master that has the slots; `None` if they belong to the shard of `to` already.
+fn master_to_ask(
+    context: &MoveContext,
+    slots: &[SlotRange],
+    to: NodeId,
+) -> Result<Option<NodeId>, RequestFailure> {
     let registry = context.registry();
     let owner_of = |range: &SlotRange| registry.slots.owner(range.first);
     let owner = slots.first().and_then(owner_of).ok_or_else(|| refused("the slots have no owner"))?;
@@ -60,48 +120,60 @@ async fn move_slots(
     if slots.iter().flat_map(|range| range.slots()).any(|slot| registry.slots.owner(slot) != Some(owner)) {
         return Err(refused("the slots belong to several shards: move those of one at a time"));
     }
-    if owner != target {
-        let master = registry.shards.get(&owner).map(|register| register.master);
-        let master = master.ok_or_else(|| refused("the slots' shard does not exist any more"))?;
-        match request_move(context, master, name, &slots, to).await {
-            Ok(Answer::Moved) => {}
-            Ok(Answer::Cancelled) => return Err(RequestFailure::Cancelled),
-            Err(PeerError::Refused(reason)) => {
-                return Err(refused(reason.strip_prefix("ERR ").unwrap_or(&reason)));
-            }
-            Err(error) => return Err(refused(&format!("the slots' master cannot be asked: {error}"))),
-        }
-    }
-    let began_ms = platform::now_ms();
-    while context.registry().slots.owner(slots[0].first) != Some(target)
-        && platform::now_ms().saturating_sub(began_ms) < DECISION_DELAY_MS_MAX
-    {
-        platform::sleep_ms(1).await;
-    }
-    Ok(())
+    let register = registry.shards.get(&owner);
+    let register = register.ok_or_else(|| refused("the slots' shard does not exist any more"))?;
+    Ok((owner != target).then_some(register.master))
 }
 
 enum Answer {
     Moved,
+    Ordered,
     Cancelled,
 }
 
-async fn request_move(
+/// The result of the master's answer. If `slot` has moved to `to`, waits a little until this node knows it.
+async fn conclude(
     context: &MoveContext,
-    master: NodeId,
-    name: MoveName,
-    slots: &[SlotRange],
+    answer: Result<Answer, PeerError>,
+    slot: SlotId,
     to: NodeId,
-) -> Result<Answer, PeerError> {
+) -> Result<Outcome, RequestFailure> {
+    match answer {
+        Ok(Answer::Moved) => {}
+        Ok(Answer::Ordered) => return Ok(Outcome::Unchanged),
+        Ok(Answer::Cancelled) => return Err(RequestFailure::Cancelled),
+        Err(PeerError::Refused(reason)) => {
+            return Err(refused(reason.strip_prefix("ERR ").unwrap_or(&reason)));
+        }
+        Err(error) => return Err(refused(&format!("the slots' master cannot be asked: {error}"))),
+    }
+    let is_known = || {
+        let registry = context.registry();
+        registry.slots.owner(slot) == registry.shard_of(to).map(|(shard, _)| shard)
+    };
+    let began_ms = platform::now_ms();
+    while !is_known() && platform::now_ms().saturating_sub(began_ms) < DECISION_DELAY_MS_MAX {
+        platform::sleep_ms(1).await;
+    }
+    Ok(Outcome::Done)
+}
+
+async fn dial(context: &MoveContext, master: NodeId) -> Result<BusConnection, PeerError> {
     let address = context.book.bus_of(master).ok_or(PeerError::UnknownAddress)?;
-    let connected = connect(&context.me.identity(), address, FrameKind::SlotTransfer, Some(master)).await;
-    let BusConnection { mut reader, mut writer, .. } = connected?.0;
-    let question = Message::Ask { name: name.to_vec(), slots: slots.to_vec(), to };
-    writer.send(&question.encode()?).await?;
+    Ok(connect(&context.me.identity(), address, FrameKind::SlotTransfer, Some(master)).await?.0)
+}
+
+async fn ask(
+    context: &MoveContext,
+    connection: &mut BusConnection,
+    question: &Message<'_>,
+) -> Result<Answer, PeerError> {
+    connection.writer.send(&question.encode()?).await?;
     loop {
-        match Message::decode(&next_body(&mut reader, context.node_timeout_ms).await?)? {
+        match Message::decode(&next_body(&mut connection.reader, context.node_timeout_ms).await?)? {
             Message::Waiting => {}
             Message::Moved => return Ok(Answer::Moved),
+            Message::Ordered => return Ok(Answer::Ordered),
             Message::Cancelled => return Ok(Answer::Cancelled),
             Message::Refused { reason } => return Err(PeerError::Refused(reason)),
             _ => return Err(PeerError::UnexpectedMessage("it is not the answer to the question")),

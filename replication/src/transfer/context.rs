@@ -33,6 +33,17 @@ pub(super) const PATIENCE_MS: u64 = 3000;
 /// Pause between two checks while nothing has changed.
 const IDLE_MS: u64 = 60_000;
 
+/// For this time a decision of the metadata group shows that it works.
+const JUST_DECIDED_MS: u64 = 1000;
+
+/// A proposal of this node that the metadata group has decided.
+#[derive(Clone, Copy)]
+pub struct Decision {
+    asked_ms: u64,
+    answered_ms: u64,
+    leader: Option<NodeId>,
+}
+
 /// What moves of slots need from this node.
 pub struct MoveContext {
     /// This node's identity for hellos.
@@ -60,6 +71,8 @@ pub struct MoveContext {
     pub move_ended: Notify,
     /// How often clients have cancelled all moves.
     pub cancellations: watch::Sender<u64>,
+    /// The last proposal for a move; `None` until it is decided.
+    pub last_decision: Mutex<Option<Decision>>,
 }
 
 impl MoveContext {
@@ -88,7 +101,22 @@ impl MoveContext {
 
     /// Proposes a change to the metadata group. Returns when this node's commands are routed by it.
     pub async fn propose(&self, change: Change) -> Result<Outcome, RequestFailure> {
-        self.requests.send(Request::Core(holdfast_cluster::Ask::Change(change))).await
+        *self.last_decision.lock() = None;
+        let (asked_ms, leader) = (platform::now_ms(), self.group_state.borrow().leader);
+        let outcome = self.requests.send(Request::Core(holdfast_cluster::Ask::Change(change))).await?;
+        *self.last_decision.lock() = Some(Decision { asked_ms, answered_ms: platform::now_ms(), leader });
+        Ok(outcome)
+    }
+
+    /// Whether the metadata group has decided this node's last proposal within this time, a moment ago, and
+    /// under its present leader. Then [`Self::group_decides`] need not ask.
+    pub fn has_just_decided(&self, within_ms: u64) -> bool {
+        let last = *self.last_decision.lock();
+        last.is_some_and(|last| {
+            last.answered_ms.saturating_sub(last.asked_ms) <= within_ms
+                && platform::now_ms().saturating_sub(last.answered_ms) <= JUST_DECIDED_MS
+                && last.leader == self.group_state.borrow().leader
+        })
     }
 
     /// Whether the metadata group decides within this time what this node proposes. It does not while it has
@@ -164,7 +192,7 @@ impl MoveContext {
             if *self.mastership.borrow() != Some(mastership) {
                 return false;
             }
-            platform::sleep_ms(LOOK_AGAIN_MS).await;
+            platform::within_ms(LOOK_AGAIN_MS, self.status.replicas_changed()).await;
         }
         true
     }

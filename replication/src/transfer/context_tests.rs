@@ -82,6 +82,7 @@ impl Scene {
             leaving_slots: Mutex::default(),
             move_ended: Notify::new(),
             cancellations: watch::Sender::new(0),
+            last_decision: Mutex::default(),
         };
         Self { context, requested, mastership, decisions, _requests: requests, _directory: directory }
     }
@@ -99,6 +100,23 @@ async fn answer_all(requests: &mut RequestReceiver, with: &Result<Outcome, Reque
     while let Some((_, answer)) = requests.recv().await {
         answer.send(with.clone()).ok();
     }
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn only_a_decided_proposal_under_the_same_leader_shows_that_the_group_works() {
+    let registry = Arc::new(two_masters());
+    let mut scene = Scene::of(1, &registry);
+    assert!(!scene.context.has_just_decided(u64::MAX));
+    let unknown = Err(RequestFailure::OutcomeUnknown("ERR no leader".into()));
+    for answer in [Ok(Outcome::Done), unknown, Ok(Outcome::Done)] {
+        tokio::select! {
+            _ = scene.context.group_decides(60_000) => {}
+            () = answer_all(&mut scene.requested, &answer) => panic!("the queue has ended"),
+        }
+        assert_eq!(scene.context.has_just_decided(u64::MAX), answer.is_ok());
+    }
+    scene.decisions.send_modify(|state| state.leader = Some(node(2)));
+    assert!(!scene.context.has_just_decided(u64::MAX));
 }
 
 async fn slots_are_given_away_when_the_registry_says_so(answered: Result<Outcome, RequestFailure>) {

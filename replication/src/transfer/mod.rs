@@ -14,11 +14,14 @@
 pub mod context;
 /// At the source: copies the slots, closes them, proposes the change of owner.
 pub mod source;
+/// At the source: takes orders for single slots, and moves them together.
+pub mod orders;
 /// At the target: writes the received slots to its shard's log.
 pub mod target;
 /// On any node: asks the source master to move slots.
 pub mod ask_owner;
 
-pub use ask_owner::ask_owner;
+pub use ask_owner::{OwnerLine, ask_owner};
 pub use context::MoveContext;
-pub use source::{MoveOrder, MoveSource};
+pub use orders::OrderKeeper;
+pub use source::MoveQueue;

@@ -54,26 +54,48 @@ const DECISION_MS: u64 = 200;
 const CLOSINGS_MAX: u64 = 10;
 const CLOSING_PAUSE_MS: u64 = 200;
 
-/// An order to move slots to another master.
-pub struct MoveOrder {
-    name: MoveName,
-    slots: Vec<SlotRange>,
-    to: NodeId,
-    answer: Option<oneshot::Sender<Result<(), RequestFailure>>>,
+/// A move that waits for its turn.
+struct QueuedMove {
+    request: MoveRequest,
+    /// How often clients had cancelled all moves before this one was queued.
+    cancelled_before: u64,
+    answer: oneshot::Sender<Result<(), RequestFailure>>,
 }
 
-impl MoveOrder {
-    /// Slots of this node's shard are to move to the master `to`. From here on the move is listed. `answer`
-    /// gets the result: the slots have moved, or why they have not.
-    pub fn new(
-        context: &MoveContext,
-        request: MoveRequest,
-        answer: Option<oneshot::Sender<Result<(), RequestFailure>>>,
-    ) -> Self {
-        let MoveRequest { name, slots, to } = request;
-        let from = context.me.identity().node;
-        context.status.moves.add(SlotMove::new(name, true, slots.clone(), from, to));
-        Self { name, slots, to, answer }
+/// The moves of slots away from this node. They are carried out one after the other.
+#[derive(Clone)]
+pub struct MoveQueue {
+    context: Arc<MoveContext>,
+    sender: mpsc::UnboundedSender<QueuedMove>,
+}
+
+impl MoveQueue {
+    /// Starts the task that carries out the moves.
+    pub fn start(context: Arc<MoveContext>) -> Self {
+        let (sender, queued) = mpsc::unbounded_channel();
+        let source =
+            MoveSource { context: context.clone(), cancellations: context.cancellations.subscribe() };
+        platform::spawn(source.run(queued));
+        Self { context, sender }
+    }
+
+    /// Queues and lists a move of slots of this node's shard. The returned future only waits for the result:
+    /// the slots have moved, or why they have not.
+    pub fn add(&self, request: MoveRequest) -> impl Future<Output = Result<(), RequestFailure>> + use<> {
+        let from = self.context.me.identity().node;
+        self.context.status.moves.add(SlotMove::new(
+            request.name,
+            true,
+            request.slots.clone(),
+            from,
+            request.to,
+        ));
+        let (answer, answered) = oneshot::channel();
+        let cancelled_before = *self.context.cancellations.borrow();
+        // If the task has ended, this fails, and `answered` ends with an error.
+        self.sender.send(QueuedMove { request, cancelled_before, answer }).ok();
+        let stopping = |_| Err(RequestFailure::OutcomeUnknown("ERR the node is stopping".into()));
+        async move { answered.await.unwrap_or_else(stopping) }
     }
 }
 
@@ -127,8 +149,8 @@ where
     }
 }
 
-/// Carries out orders to move slots away, one after the other.
-pub struct MoveSource {
+/// Carries out the queued moves.
+struct MoveSource {
     context: Arc<MoveContext>,
     cancellations: watch::Receiver<u64>,
 }
@@ -146,16 +168,12 @@ struct OutgoingMove<'a> {
 }
 
 impl MoveSource {
-    /// Carries out orders until the driver has stopped. A change of `cancellations` ends the orders that were
-    /// given before it.
-    pub async fn run(
-        context: Arc<MoveContext>,
-        mut orders: mpsc::UnboundedReceiver<(MoveOrder, u64)>,
-        cancellations: watch::Receiver<u64>,
-    ) {
-        let mut source = Self { context, cancellations };
-        while let Some((MoveOrder { name, slots, to, answer }, cancelled_before)) = orders.recv().await {
-            let result = source.carry_out(name, &slots, to, cancelled_before).await;
+    /// Carries out moves until the driver has stopped. A change of `cancellations` ends the moves that were
+    /// queued before it.
+    async fn run(mut self, mut queued: mpsc::UnboundedReceiver<QueuedMove>) {
+        while let Some(QueuedMove { request, cancelled_before, answer }) = queued.recv().await {
+            let MoveRequest { name, slots, to } = request;
+            let result = self.carry_out(name, &slots, to, cancelled_before).await;
             let (stage, text) = match &result {
                 Ok(()) => (MoveStage::Success, String::new()),
                 Err(SourceError::Cancelled) => (MoveStage::Cancelled, String::new()),
@@ -165,23 +183,21 @@ impl MoveSource {
                 Ok(()) => {
                     tracing::info!(
                         slots = slots_text(&slots),
-                        to = source.context.name_of(to),
+                        to = self.context.name_of(to),
                         "slots have moved"
                     )
                 }
                 Err(error) => {
-                    tracing::warn!(slots = slots_text(&slots), to = source.context.name_of(to), %error, "slots stay where they are");
+                    tracing::warn!(slots = slots_text(&slots), to = self.context.name_of(to), %error, "slots stay where they are");
                 }
             }
-            source.context.status.moves.set_stage(name, stage, &text);
-            if let Some(answer) = answer {
-                // The client that asked may have hung up.
-                let failure = |error| match error {
-                    SourceError::Cancelled => RequestFailure::Cancelled,
-                    error => RequestFailure::Refused(format!("ERR {error}")),
-                };
-                answer.send(result.map_err(failure)).ok();
-            }
+            self.context.status.moves.set_stage(name, stage, &text);
+            // The client that asked may have hung up.
+            let failure = |error| match error {
+                SourceError::Cancelled => RequestFailure::Cancelled,
+                error => RequestFailure::Refused(format!("ERR {error}")),
+            };
+            answer.send(result.map_err(failure)).ok();
         }
     }
 
@@ -327,7 +343,8 @@ impl OutgoingMove<'_> {
             self.send_mark(|number| Message::Near { number, tokens }).await?;
             // Once the change of owner is proposed, clients wait until it is decided, however long that
             // takes.
-            let group_decides = self.context.group_decides(DECISION_MS * closing).await;
+            let group_decides = closing == 1 && self.context.has_just_decided(DECISION_MS)
+                || self.context.group_decides(DECISION_MS * closing).await;
             at = self.catch_up(at, &cancellations).await?;
             let handed_over = if group_decides {
                 self.context.status.moves.set_stage(name, MoveStage::HandingOver, "");

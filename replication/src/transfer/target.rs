@@ -6,7 +6,8 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_cluster::change::Expected;
+use holdfast_cluster::change::{Expected, Outcome};
+use holdfast_cluster::slot_orders::SlotRequest;
 use holdfast_ids::{Lsn, NodeId, ShardId, SlotId, SlotRange, SlotSequence};
 use holdfast_storage::store::Store;
 use holdfast_storage::transfer::{IncomingSlots, TransferError};
@@ -114,8 +115,11 @@ pub async fn serve(context: Arc<MoveContext>, connection: BusConnection) {
             }
             Message::Ask { name, slots, to } => {
                 let name = name.try_into().map_err(|_| invalid("its name is not that of a move"))?;
-                move_for_node(&context, MoveRequest { name, slots, to }, &mut writer).await
+                let request = MoveRequest { name, slots, to };
+                move_for_node(&context, Request::MoveSlots { request, is_waited_for: true }, &mut writer)
+                    .await
             }
+            Message::Order { .. } => serve_orders(&context, body.clone(), &mut reader, &mut writer).await,
             _ => Err(invalid("its first message neither offers nor asks for slots").into()),
         }
     };
@@ -132,13 +136,30 @@ pub async fn serve(context: Arc<MoveContext>, connection: BusConnection) {
     }
 }
 
-/// Another node asks this one to move slots of its shard to `to`.
-async fn move_for_node(
+/// Another node passes on its clients' orders, beginning with the one in `body`, until it has no more.
+async fn serve_orders(
     context: &MoveContext,
-    request: MoveRequest,
+    mut body: Bytes,
+    reader: &mut BusReader,
     writer: &mut BusWriter,
 ) -> Result<(), TargetError> {
-    let request = Request::MoveSlots { request, is_waited_for: true };
+    loop {
+        let Message::Order { slot, to, position } = Message::decode(&body)? else {
+            return Err(invalid("it is not an order").into());
+        };
+        let slot = SlotId::new(slot).ok_or(invalid(NO_SLOT))?;
+        move_for_node(context, Request::OrderSlot(SlotRequest { slot, to, position }), writer).await?;
+        let Ok(next) = next_body(reader, context.node_timeout_ms).await else { return Ok(()) };
+        body = next;
+    }
+}
+
+/// Another node asks this one to move slots of its shard.
+async fn move_for_node(
+    context: &MoveContext,
+    request: Request,
+    writer: &mut BusWriter,
+) -> Result<(), TargetError> {
     let mut answer = pin!(context.requests.send(request));
     let answer = loop {
         match platform::within_ms(context.node_timeout_ms / 4, answer.as_mut()).await {
@@ -147,6 +168,7 @@ async fn move_for_node(
         }
     };
     let answer = match answer {
+        Ok(Outcome::Unchanged) => Message::Ordered,
         Ok(_) => Message::Moved,
         Err(RequestFailure::Cancelled) => Message::Cancelled,
         Err(failure) => Message::Refused { reason: failure.to_string() },

@@ -9,6 +9,9 @@
 //!
 //! any node → source   Ask: move these slots to that node
 //! source → any node   Moved, Refused or Cancelled; Waiting now and then until then
+//!
+//! any node → source   Order: move this slot to that node, perhaps later; after the answer, the next Order
+//! source → any node   as for Ask, or Ordered
 //! ```
 //!
 //! Variants are written by name and fields by position: new ones go to the end.
@@ -120,6 +123,18 @@ pub enum Message<'a> {
     Moved,
     /// In place of Refused: a client cancelled the move at the sender.
     Cancelled,
+    /// Asks the receiver to move one of its slots, now or together with others.
+    Order {
+        /// The slot.
+        slot: u16,
+        /// The target.
+        #[serde(with = "super::pack")]
+        to: NodeId,
+        /// As [`holdfast_cluster::slot_orders::SlotRequest::position`].
+        position: u64,
+    },
+    /// The source has committed the order, and will move the slot.
+    Ordered,
 }
 
 impl<'a> Message<'a> {
@@ -167,6 +182,8 @@ mod tests {
             Message::Waiting,
             Message::Moved,
             Message::Cancelled,
+            Message::Order { slot: 3, to: NodeId([2; 20]), position: 2 },
+            Message::Ordered,
         ]
     }
 

@@ -85,6 +85,8 @@ impl Needs {
                 ids.clear();
                 ids.extend(SlotId::all());
             }
+            // CLUSTER FLUSHSLOT. Like FLUSHALL it must not wait for a slot that is coming in.
+            Handler::NodeSlotBySlot(_) if self.writes => *ids = SlotId::all().collect(),
             _ => {}
         }
         self.reads = match call.handler {

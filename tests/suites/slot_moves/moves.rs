@@ -16,7 +16,7 @@ pub static STEPS: [&str; 5] = ["connecting", "snapshotting", "streaming-buffer",
 pub const MOVES_MAX: u32 = 20;
 
 /// The moves that a node knows, newest first, each with its fields.
-fn moves_seen_by(client: &mut Client) -> Vec<BTreeMap<String, String>> {
+pub fn moves_seen_by(client: &mut Client) -> Vec<BTreeMap<String, String>> {
     let fields = |one: Reply| {
         let words: Vec<String> = one.array().iter().map(Reply::flat).collect();
         words.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()

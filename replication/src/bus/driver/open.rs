@@ -103,6 +103,7 @@ impl Driver {
             leaving_slots: parking_lot::Mutex::default(),
             move_ended: Notify::new(),
             cancellations: watch::Sender::new(0),
+            last_decision: parking_lot::Mutex::default(),
         });
         let services = Services::start(stream_thread, pubsub.clone(), accept_server, move_context);
 

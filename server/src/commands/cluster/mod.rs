@@ -12,9 +12,7 @@ pub mod show;
 #[cfg(test)]
 mod tests;
 
-use holdfast_cluster::view::Owner;
-
-use crate::command_table::arguments::slot_number;
+use crate::command_table::arguments::{is, slot_number};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, Next, NodeContext};
 use crate::commands::help;
@@ -29,12 +27,7 @@ pub fn cluster(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let reply = &mut context.call.reply;
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"info", []) => reply.verbatim(b"txt", show::info(&view, &handle).as_bytes()),
-        (b"nodes", []) => {
-            let is_mine = |slot| matches!(view.owner(slot), Owner::Me(_));
-            context.node.slot_marks.remove_outdated(is_mine);
-            let marks = context.node.slot_marks.as_shown();
-            reply.verbatim(b"txt", show::nodes(&view, context.call.data.now_ms(), &marks).as_bytes());
-        }
+        (b"nodes", []) => return Ok(moves::nodes_after_moves(context, handle)),
         (b"slots", []) => {
             show::slots(&view, reply, context.node.config.snapshot().cluster_preferred_endpoint_type);
         }
@@ -51,7 +44,8 @@ pub fn cluster(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             let count = context.call.data.visit(slot, |keys| keys.len());
             reply.integer(count as i64);
         }
-        (b"getkeysinslot", [slot, count]) => show::keys_in_slot(context, slot, count)?,
+        (b"getkeysinslot", [slot, count]) => show::keys_in_slot(context, &handle, slot, count)?,
+        (b"flushslot", [slot, how @ ..]) if how.len() <= 1 => flush_slot(context, slot, how)?,
         (b"replicas" | b"slaves", [node]) => show::replicas(context, &view, node)?,
         (b"links", []) => show::links(&handle, reply),
         (b"count-failure-reports", [node]) => {
@@ -72,6 +66,7 @@ pub fn cluster(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
                 "DELSLOTS <slot> [<slot> ...]",
                 "DELSLOTSRANGE <start slot> <end slot> [<start slot> <end slot> ...]",
                 "FAILOVER [FORCE|TAKEOVER [ACCEPT-LOSS [YES]]]",
+                "FLUSHSLOT <slot> [ASYNC|SYNC]",
                 "FLUSHSLOTS",
                 "FORGET <node-id>",
                 "GETKEYSINSLOT <slot> <count>",
@@ -103,4 +98,16 @@ pub fn cluster(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (subcommand, rest) => return change::change(context, subcommand, rest),
     }
     Ok(Next::Reply)
+}
+
+/// CLUSTER FLUSHSLOT slot [ASYNC|SYNC]: deletes the keys that this node has in the slot. It runs under the
+/// locks of all slots.
+fn flush_slot(context: &mut NodeContext<'_, '_, '_>, slot: &[u8], how: &[&[u8]]) -> CommandResult {
+    let slot = slot_number(slot)?;
+    if !how.iter().all(|word| is(word, "ASYNC") || is(word, "SYNC")) {
+        return Err(CommandError::Syntax);
+    }
+    context.call.data.flush_all_databases(slot);
+    context.call.reply.ok();
+    Ok(())
 }

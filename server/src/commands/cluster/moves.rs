@@ -1,18 +1,23 @@
 //! CLUSTER subcommands that move slots: MIGRATESLOTS and related ones as in Valkey 9, SETSLOT as
 //! `redis-cli --cluster` uses it. Each slot moves as a whole, with all of its keys, while clients are served.
 
+use std::sync::Arc;
+
 use holdfast_cluster::change::Change;
+use holdfast_cluster::slot_orders::{OrderError, SlotRequest};
 use holdfast_cluster::view::{Owner, View};
-use holdfast_ids::{NodeId, SlotId, SlotRange};
+use holdfast_ids::{NodeId, SlotRange};
 use holdfast_replication::{Handle, MoveName, MoveStage, SlotMove, new_move_name};
 
 use super::change::{Answer, answered, propose, ranges};
-use super::show::{known_node, range_text};
+use super::show::{known_node, nodes, range_text};
 use crate::command_table::arguments::{is, slot_number};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, Next, NodeContext, encoded};
+use crate::node::Node;
+use crate::platform;
 use crate::resp::ReplyWriter;
-use crate::slot_marks::Mark;
+use crate::slot_marks::{Mark, Marked};
 
 fn refused(text: impl Into<String>) -> CommandError {
     CommandError::Text(text.into().into())
@@ -39,6 +44,8 @@ pub fn migrate_slots(
     let mut words = rest;
     while let Some((first, after)) = words.split_first() {
         let end = after.iter().position(|word| word.eq_ignore_ascii_case(b"node"));
+        // valkey-cli 9.1 sends this word with a NUL byte at its end.
+        let first = first.strip_suffix(b"\0").unwrap_or(first);
         let (true, Some(end)) = (first.eq_ignore_ascii_case(b"slotsrange"), end) else {
             return Err(CommandError::Syntax);
         };
@@ -67,7 +74,7 @@ pub fn migrate_slots(
     }
     let answer: Answer = Box::pin(async move {
         for (slots, to) in moves {
-            handle.move_slots(new_move_name(), slots, to, false).await?;
+            handle.move_slots(new_move_name(), slots, to).await?;
         }
         Ok(())
     });
@@ -106,7 +113,7 @@ pub fn migration(
             let (name, me) = (new_move_name(), view.routes.me);
             let protocol = context.session.protocol;
             Ok(Next::ReplyLater(Box::pin(async move {
-                let begun = handle.move_slots(name, slots, me, false).await;
+                let begun = handle.move_slots(name, slots, me).await;
                 encoded(protocol, |reply| match begun {
                     Ok(()) => reply.bulk(shown(name).as_bytes()),
                     Err(text) => reply.error(&CommandError::Text(text.into())),
@@ -188,7 +195,9 @@ pub fn get_slot_migrations(handle: &Handle, reply: &mut ReplyWriter<'_>) {
 }
 
 fn show(one: &SlotMove, reply: &mut ReplyWriter<'_>) {
-    let slots: Vec<String> = one.slots.iter().map(|range| range_text(*range)).collect();
+    // valkey-cli finds its move by this text, in which a single slot is a range, too.
+    let slots: Vec<String> =
+        one.slots.iter().map(|range| format!("{}-{}", range.first, range.last)).collect();
     let texts = [
         ("name", shown(one.name)),
         ("operation", if one.is_source { "EXPORT" } else { "IMPORT" }.to_owned()),
@@ -221,7 +230,9 @@ fn show(one: &SlotMove, reply: &mut ReplyWriter<'_>) {
 /// CLUSTER CANCELSLOTMIGRATIONS: ends all moves from and to this node, and replies when they have ended. A
 /// move whose slots belong to the other master by then was too far.
 pub fn cancel_slot_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Handle) -> CommandResult<Next> {
-    if handle.moves().iter().all(|one| one.stage.is_over()) {
+    if handle.moves().iter().all(|one| one.stage.is_over())
+        && handle.with_orders(|orders| orders.all().is_empty())
+    {
         return Err(refused("ERR No migrations ongoing"));
     }
     let answer: Answer = Box::pin(async move {
@@ -254,16 +265,28 @@ pub fn set_slot(
         (b"migrating", [_]) if !is_mine => {
             return Err(refused(format!("ERR I'm not the owner of hash slot {slot}")));
         }
-        (b"migrating", [node]) => Some(Mark::Migrating(known_master(&view, node)?)),
+        (b"migrating", [node]) => Mark::Migrating(known_master(&view, node)?),
         (b"importing", [_]) if is_mine => {
             return Err(refused(format!("ERR I'm already the owner of hash slot {slot}")));
         }
-        (b"importing", [node]) => Some(Mark::Importing(known_master(&view, node)?)),
-        (b"stable", []) => None,
+        (b"importing", [node]) => Mark::Importing(known_master(&view, node)?),
+        (b"stable", []) => {
+            marks.take(slot);
+            if handle.with_orders(|orders| orders.all().contains_key(&slot)) {
+                let withdrawn = async move { handle.withdraw_orders(|ordered| *ordered == slot).await };
+                return Ok(answered(context, Box::pin(withdrawn)));
+            }
+            context.call.reply.ok();
+            return Ok(Next::Reply);
+        }
         (b"node", [node]) => {
             let to = known_master(&view, node)?;
-            marks.mark(slot, None);
-            let answer = assign_or_move(handle, &view, slot, to);
+            let position = match marks.take(slot) {
+                Some(Marked { mark: Mark::Migrating(target), position }) if target == to => position,
+                Some(Marked { mark: Mark::Importing(_), position }) if to == view.routes.me => position,
+                _ => 0,
+            };
+            let answer = assign_or_move(context.node, handle, SlotRequest { slot, to, position });
             return Ok(answered(context, answer));
         }
         _ => {
@@ -272,21 +295,71 @@ pub fn set_slot(
             ));
         }
     };
-    marks.mark(slot, mark);
+    let marked = Marked::after(context.session.last_mark, mark);
+    context.session.last_mark = Some(marked);
+    marks.mark(slot, marked);
     context.call.reply.ok();
     Ok(Next::Reply)
 }
 
-/// Makes `to` the owner of the slot with all of its keys, whichever node owns it now. The result comes when
-/// the move is complete.
-pub fn assign_or_move(handle: Handle, view: &View, slot: SlotId, to: NodeId) -> Answer {
-    let slots = vec![SlotRange { first: slot, last: slot }];
+/// Makes a master the owner of the slot with all of its keys, whichever node owns it now. The result comes
+/// when the move is complete, or when the slot's master has committed the order
+/// ([`holdfast_cluster::slot_orders`]).
+pub fn assign_or_move(node: &Arc<Node>, handle: Handle, request: SlotRequest) -> Answer {
+    let (view, SlotRequest { slot, to, .. }) = (handle.view(), request);
     let route = match view.owner(slot) {
-        Owner::Unassigned => return propose(handle, Change::AssignSlots { node: to, slots }),
+        Owner::Unassigned => {
+            return propose(handle, Change::AssignSlots { node: to, slots: SlotRange::fold([slot]) });
+        }
         Owner::Me(route) | Owner::MyMaster(route) | Owner::Other(route) => route,
     };
     if route.master == to {
-        return Box::pin(std::future::ready(Ok(())));
+        let leaves = handle.with_orders(|orders| orders.all().contains_key(&slot)) && to == view.routes.me;
+        let result = if leaves { Err(OrderError::Elsewhere(slot).to_string()) } else { Ok(()) };
+        return Box::pin(std::future::ready(result));
     }
-    Box::pin(async move { handle.move_slots(new_move_name(), slots, to, true).await })
+    let (node, from) = (node.clone(), route.shard);
+    Box::pin(async move {
+        handle.order_slot(request).await?;
+        node.slot_marks.expect_move(slot, from, platform::monotonic_ms());
+        Ok(())
+    })
+}
+
+/// CLUSTER NODES. It waits a moment for the moves that this node has answered with OK, so that a tool that
+/// begins right after a reshard finds all masters in agreement.
+pub fn nodes_after_moves(context: &mut NodeContext<'_, '_, '_>, handle: Handle) -> Next {
+    const LOOK_AGAIN_MS: u64 = 2;
+    let mut expected = context.node.slot_marks.expected_moves(&handle.view(), platform::monotonic_ms());
+    if expected.is_empty() || context.in_transaction {
+        let text = nodes_text(context.node, &handle, context.call.data.now_ms());
+        context.call.reply.verbatim(b"txt", text.as_bytes());
+        return Next::Reply;
+    }
+    let (node, protocol) = (context.node.clone(), context.session.protocol);
+    Next::ReplyLater(Box::pin(async move {
+        while !expected.is_empty() {
+            platform::sleep_ms(LOOK_AGAIN_MS).await;
+            let (view, now_ms) = (handle.view(), platform::monotonic_ms());
+            expected.retain(|one| one.is_awaited(&view, now_ms));
+        }
+        let text = nodes_text(&node, &handle, platform::wall_clock_ms());
+        encoded(protocol, |reply| reply.verbatim(b"txt", text.as_bytes()))
+    }))
+}
+
+/// An ordered slot is shown as migrating, so that `redis-cli --cluster check` reports a move that fails.
+fn nodes_text(node: &Node, handle: &Handle, now_ms: u64) -> String {
+    let view = handle.view();
+    node.slot_marks.remove_outdated(&view, platform::monotonic_ms());
+    let mut marks = node.slot_marks.all();
+    handle.with_orders(|orders| {
+        for (&slot, order) in orders.all() {
+            if let (Owner::Me(_), Some(target)) = (view.owner(slot), view.registry.shards.get(&order.to)) {
+                marks.insert(slot, Mark::Migrating(target.master));
+            }
+        }
+    });
+    let marks: Vec<String> = marks.into_iter().map(|(slot, mark)| mark.as_shown(slot)).collect();
+    nodes(&view, now_ms, &marks)
 }

@@ -251,13 +251,23 @@ pub fn replicas(context: &mut NodeContext<'_, '_, '_>, view: &View, node: &[u8])
     Ok(())
 }
 
-/// CLUSTER GETKEYSINSLOT slot count
-pub fn keys_in_slot(context: &mut NodeContext<'_, '_, '_>, slot: &[u8], count: &[u8]) -> CommandResult {
+/// CLUSTER GETKEYSINSLOT slot count. A slot that is ordered to move is shown as empty: tools send MIGRATE
+/// until they find no key.
+pub fn keys_in_slot(
+    context: &mut NodeContext<'_, '_, '_>,
+    handle: &Handle,
+    slot: &[u8],
+    count: &[u8],
+) -> CommandResult {
     let slot = slot_number(slot)?;
     let count = match integer(count) {
         Ok(count) if count >= 0 => count as usize,
         _ => return Err(CommandError::Text("ERR Invalid number of keys".into())),
     };
+    if handle.with_orders(|orders| orders.all().contains_key(&slot) && !orders.is_failing()) {
+        context.call.reply.array(0);
+        return Ok(());
+    }
     let mut keys: Vec<Box<[u8]>> = Vec::new();
     context.call.data.visit(slot, |keyspace| {
         keyspace.for_each(|key, _, _| {

@@ -20,6 +20,28 @@ fn a_command_in_a_transaction_sees_what_those_before_it_have_changed() {
 }
 
 #[test]
+fn flushslot_deletes_the_keys_of_one_slot() {
+    let cluster = TestNode::cluster();
+    let mut client = cluster.client();
+    for (command, expected) in [
+        ("SET a 1", "OK"),
+        ("MSET b 1 {b}2 2", "OK"),
+        ("CLUSTER FLUSHSLOT 16384", "ERR Invalid or out of range slot"),
+        ("CLUSTER FLUSHSLOT 3300 NOW", "ERR syntax error"),
+        ("DBSIZE", "3"),
+        ("CLUSTER FLUSHSLOT 3300 ASYNC", "OK"),
+        ("DBSIZE", "1"),
+        ("GET a", "1"),
+        ("MULTI", "OK"),
+        ("CLUSTER FLUSHSLOT 15495", "QUEUED"),
+        ("DBSIZE", "QUEUED"),
+        ("EXEC", "[OK 0]"),
+    ] {
+        assert_eq!(client.call(command), expected, "{command}");
+    }
+}
+
+#[test]
 fn moves_to_cancel_are_named_by_id_or_all_of_them() {
     let cluster = TestNode::cluster();
     let mut client = cluster.client();
