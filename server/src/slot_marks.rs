@@ -9,7 +9,7 @@ use holdfast_ids::{NodeId, ShardId, SlotId};
 use parking_lot::Mutex;
 
 /// CLUSTER NODES waits for a move until this long after it was answered.
-const EXPECTED_MS: u64 = 3000;
+const EXPECTED_MS: u64 = 5000;
 
 /// The mark of a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

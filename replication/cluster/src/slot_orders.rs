@@ -22,7 +22,7 @@ use holdfast_ids::{NodeId, ShardId, SlotId, SlotRange};
 use crate::registry::Registry;
 
 /// Answers wait while more slots than this are ordered, or slots with more bytes of memory.
-pub const ORDERED_SLOTS_MAX: usize = 512;
+const ORDERED_SLOTS_MAX: usize = 512;
 const ORDERED_BYTES_MAX: u64 = 32 << 20;
 
 /// A client wants a slot to move.
@@ -126,6 +126,16 @@ impl SlotOrders {
         self.failure.is_some()
     }
 
+    /// Whether a move should wait for more orders. It begins at half of the limits, so that the client can
+    /// give the other half meanwhile.
+    pub fn is_gathering(&self) -> bool {
+        (1..ORDERED_SLOTS_MAX / 2).contains(&self.orders.len()) && self.bytes() < ORDERED_BYTES_MAX / 2
+    }
+
+    fn bytes(&self) -> u64 {
+        self.orders.values().map(|order| order.bytes).sum()
+    }
+
     /// Judges a request to the master of the shard `own`.
     ///
     /// # Errors
@@ -171,8 +181,7 @@ impl SlotOrders {
         let own = owner.filter(|owner| *owner != to)?;
         let mut own_slots = registry.slots.of_shard(own).flat_map(SlotRange::slots);
         let keeps_a_slot = own_slots.any(|slot| !self.orders.contains_key(&slot));
-        let bytes: u64 = self.orders.values().map(|order| order.bytes).sum();
-        (keeps_a_slot && self.orders.len() <= ORDERED_SLOTS_MAX && bytes <= ORDERED_BYTES_MAX)
+        (keeps_a_slot && self.orders.len() <= ORDERED_SLOTS_MAX && self.bytes() <= ORDERED_BYTES_MAX)
             .then_some(Ok(()))
     }
 

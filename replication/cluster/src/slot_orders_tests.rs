@@ -67,7 +67,9 @@ fn the_answer_waits_while_too_much_is_ordered() {
     assert_eq!(Source::with(0..most).answer(0), Some(Ok(())));
     assert_eq!(Source::with(0..=most).answer(0), None);
     let mut source = Source::with([0]);
+    assert!(source.orders.is_gathering());
     source.orders.add(slot(1), SlotOrder { to: shard_id(2), bytes: ORDERED_BYTES_MAX });
+    assert!(!source.orders.is_gathering());
     assert_eq!(source.answer(1), None);
 }
 

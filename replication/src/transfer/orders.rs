@@ -21,9 +21,10 @@ use crate::requests::RequestFailure;
 use crate::status::moves::{MoveName, MoveRequest, new_move_name};
 use crate::stream::sender::Mastership;
 
-/// A move begins when no order has come for this time, or after this many such pauses.
-const QUIET_MS: u64 = 10;
-const QUIET_PAUSES_MAX: u32 = 10;
+/// A move begins when no order has come for this time.
+const QUIET_MS: u64 = 50;
+/// It also begins when orders have kept coming for this time.
+const GATHERING_MS_MAX: u64 = 500;
 /// The pause after a failed move. It doubles with each further failure.
 const RETRY_MS_MIN: u64 = 250;
 const RETRY_MS_MAX: u64 = 4000;
@@ -198,15 +199,15 @@ impl OrderKeeper {
         self.orders().borrow().next_step(&self.context.registry(), locked.mastership.shard)
     }
 
-    /// Waits a little while orders keep coming. A move costs about as much as some dozen orders.
+    /// Waits a little while orders keep coming: a move costs as much as dozens of orders.
     async fn gather(&self) {
-        let mut seen = 0;
-        for _ in 0..QUIET_PAUSES_MAX {
-            let count = self.orders().borrow().all().len();
-            if std::mem::replace(&mut seen, count) == count {
+        let (mut orders, began_ms) = (self.orders().subscribe(), platform::now_ms());
+        while orders.borrow_and_update().is_gathering()
+            && platform::now_ms().saturating_sub(began_ms) < GATHERING_MS_MAX
+        {
+            if platform::within_ms(QUIET_MS, orders.changed()).await.is_none() {
                 return;
             }
-            platform::sleep_ms(QUIET_MS).await;
         }
     }
 
