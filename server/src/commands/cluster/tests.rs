@@ -28,13 +28,13 @@ fn flushslot_deletes_the_keys_of_one_slot() {
         ("MSET b 1 {b}2 2", "OK"),
         ("CLUSTER FLUSHSLOT 16384", "ERR Invalid or out of range slot"),
         ("CLUSTER FLUSHSLOT 3300 NOW", "ERR syntax error"),
-        ("DBSIZE", "3"),
+        ("EXISTS b {b}2", "2"),
         ("CLUSTER FLUSHSLOT 3300 ASYNC", "OK"),
-        ("DBSIZE", "1"),
+        ("EXISTS b {b}2", "0"),
         ("GET a", "1"),
         ("MULTI", "OK"),
         ("CLUSTER FLUSHSLOT 15495", "QUEUED"),
-        ("DBSIZE", "QUEUED"),
+        ("EXISTS a", "QUEUED"),
         ("EXEC", "[OK 0]"),
     ] {
         assert_eq!(client.call(command), expected, "{command}");
