@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use holdfast_cluster::view::Owner;
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_storage::expiry;
 use holdfast_storage::keyspace::ExpiredFields;
@@ -134,7 +133,7 @@ pub async fn once_a_second(node: Arc<Node>) {
         keep_to_maxmemory(&node);
         if let Some(cluster) = &node.cluster {
             let view = cluster.view();
-            node.slot_marks.remove_outdated(|slot| matches!(view.owner(slot), Owner::Me(_)));
+            node.slot_marks.remove_outdated(&view, platform::monotonic_ms());
             node.slot_costs.reset(|slot| !route::is_of_own_shard(&view, slot));
         }
         close_idle_clients(&node);

@@ -16,6 +16,7 @@ use crate::command_table::{CommandError, CommandId};
 use crate::key_event_queue::Publication;
 use crate::pubsub::{Channels, SubscriptionKind};
 use crate::resp::{Arguments, Protocol, ReplyWriter};
+use crate::slot_marks::Marked;
 use crate::stats::Stats;
 use crate::tracking::{Caching, TrackingMode};
 
@@ -180,6 +181,8 @@ pub struct Session {
     pub retry_deadline_ms: Option<u64>,
     /// What TIME has answered in the present script or transaction, µs.
     pub frozen_time_us: Option<u64>,
+    /// The last mark that it has given a slot (CLUSTER SETSLOT).
+    pub last_mark: Option<Marked>,
     /// Its subscriptions.
     pub subscriptions: Subscriptions,
     /// For which keys the client is notified (CLIENT TRACKING); `None`: it has no cache.
@@ -214,6 +217,7 @@ impl Session {
             queue_position: None,
             retry_deadline_ms: None,
             frozen_time_us: None,
+            last_mark: None,
             subscriptions: Subscriptions::default(),
             tracking_mode: None,
             caching: Caching::Unset,

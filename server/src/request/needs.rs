@@ -87,6 +87,8 @@ impl Needs {
             }
             // Its cursor has routed it. It locks each slot only while it reads it.
             _ if call.id == CommandId::Clusterscan => ids.clear(),
+            // CLUSTER FLUSHSLOT. Like FLUSHALL it must not wait for a slot that is coming in.
+            Handler::NodeSlotBySlot(_) if self.writes => *ids = SlotId::all().collect(),
             _ => {}
         }
         self.reads = match call.handler {
