@@ -18,7 +18,7 @@ pub fn forbid_while_small() -> io::Result<()> {
         return Ok(());
     }
     let watch = || {
-        while platform::resident_bytes() < LARGE_BYTES {
+        while platform::resident_memory().bytes < LARGE_BYTES {
             threads::sleep(Duration::from_secs(1));
         }
         if let Err(error) = platform::allow_huge_pages(true) {
