@@ -8,7 +8,7 @@
 //!
 //! | small state | image files | meaning and action |
 //! |---|---|---|
-//! | A. opens, matches its stamp, reaches the header's tally | none is newer than the stamp, and all rows have their bytes | in order |
+//! | A. opens, matches its stamp, reaches the header's tally | none is newer than the stamp or without a row, and all rows have their bytes | in order |
 //! | B. opens, or is missing | anything else | stale: scan the files |
 //! | C. fails, panics, hangs, or does not match its stamp | | broken: set it aside, scan the files |
 //! | D. B or C | the scan finds less than the state's rows or the header's tally | image files were lost: refuse to start |
@@ -546,12 +546,16 @@ fn rebuild_if_stale(
         && (shortfall(dir, known).is_none() || sabotage::is_on(Switch::StaleIndexTrusted));
     // An image that is missing need not be lost: a newer one, which the state lacks, may have replaced it.
     let missing = missing_image(known, found);
-    if seems_current && missing.is_none() {
+    // The start removes the files that no row names. That is never done on the word of the state alone,
+    // which may be another node's.
+    let used = files_of(known);
+    if seems_current && missing.is_none() && found.keys().all(|number| used.contains(number)) {
         return Ok(None);
     }
     let mut rows = match (scan(&directory, dir.identity().images_from), missing) {
         (Ok(rows), _) => rows,
         (Err(_), Some(what)) if seems_current => return refuse(what).map(|()| None),
+        (Err(_), None) if seems_current => return Ok(None),
         (Err(source), _) => return Err(ManifestError::Rebuild { source }),
     };
     for (of, row) in &known.rows {

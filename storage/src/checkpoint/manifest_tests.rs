@@ -185,6 +185,27 @@ fn a_lost_file_is_noticed_when_the_state_is_older_or_missing() {
     }
 }
 
+/// The other state reaches the tally, and its rows lie within the newest file.
+#[test]
+fn the_state_of_another_node_makes_no_start_remove_images() {
+    let (temp, other_temp) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let other_dir = Arc::new(DataDir::open_or_create(other_temp.path(), None).unwrap());
+    let other = Manifest::open(other_dir.clone()).unwrap();
+    store(&other, &[1, 2, 3], 5);
+    store(&other, &[1, 2, 3], 6);
+    drop(other);
+    let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
+    let manifest = Manifest::open(dir.clone()).unwrap();
+    store(&manifest, &[1], 7);
+    // Slot 3 has two images in this file, which so is as long as that of the other node.
+    store(&manifest, &[2, 3, 3], 8);
+    let rows = manifest.rows().rows;
+    drop(manifest);
+    put_back_state(&dir, &other_dir.state());
+    assert_eq!(Manifest::open(dir.clone()).unwrap().rows().rows, rows);
+    assert!(image_files::path_of(&dir.images(), 1).exists());
+}
+
 #[test]
 fn the_header_has_the_tally_of_images_that_were_moved() {
     let temp = tempfile::tempdir().unwrap();
