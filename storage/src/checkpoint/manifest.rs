@@ -29,7 +29,7 @@ use holdfast_ids::Lsn;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::checkpoint::image_files::{self, ImageFile, ImageFileError, ImageFileWriter};
-use crate::checkpoint::image_format::ImageStamp;
+use crate::checkpoint::image_format::{ImageError, ImageStamp};
 use crate::data_dir::{DataDir, DataDirError, ImageTally};
 use crate::node_state::{ImageOf, ImageRow, ImageRows, NodeState, NodeStateError};
 use crate::platform::files;
@@ -604,13 +604,19 @@ fn missing_image(rows: &ImageRows, found: &BTreeMap<u64, u64>) -> Option<String>
 /// without using a manifest.
 ///
 /// # Errors
-/// When a file cannot be read completely.
+/// When a file cannot be read completely, or the images are not all of one shard.
 pub fn scan(directory: &Path, images_from: u64) -> Result<ImageRows, ImageFileError> {
     let mut newest: BTreeMap<ImageOf, (ImageStamp, ImageRow)> = BTreeMap::new();
     let mut newest_file = images_from.saturating_sub(1);
+    let mut shard = None;
     for &number in image_files::list(directory, false)?.range(images_from..).map(|(number, _)| number) {
         newest_file = newest_file.max(number);
-        ImageFile::open(directory, number)?.scan(|stamp, row| {
+        let file = ImageFile::open(directory, number)?;
+        let mut foreign_at = None;
+        file.scan(|stamp, row| {
+            if *shard.get_or_insert(stamp.shard) != stamp.shard {
+                foreign_at = foreign_at.or(Some(row.offset));
+            }
             let known = newest.entry(stamp.of()).or_insert((*stamp, row));
             // A copy that was moved to another file is as fresh as its original. The copy is in the later
             // file, and is taken.
@@ -618,6 +624,10 @@ pub fn scan(directory: &Path, images_from: u64) -> Result<ImageRows, ImageFileEr
                 *known = (*stamp, row);
             }
         })?;
+        if let Some(offset) = foreign_at {
+            let what = "the images before it are of another shard, so image files of two nodes were mixed";
+            return Err(file.damaged(offset, None, ImageError::Order(what)));
+        }
     }
     let rows = newest.into_iter().map(|(of, (_, row))| (of, row)).collect();
     Ok(ImageRows { rows, newest_file, generation: 1 })

@@ -13,13 +13,22 @@ fn slot(number: u16) -> ImageOf {
 
 /// Publishes a file with images of these slots as of `sequence`, without adding them to the manifest.
 fn publish(manifest: &Manifest, slots: &[u16], sequence: u64) -> (Vec<(ImageOf, ImageRow)>, u64) {
+    publish_of(ShardId([7; 20]), manifest, slots, sequence)
+}
+
+fn publish_of(
+    shard: ShardId,
+    manifest: &Manifest,
+    slots: &[u16],
+    sequence: u64,
+) -> (Vec<(ImageOf, ImageRow)>, u64) {
     let mut writer = manifest.create_file().unwrap();
     let mut builder = ImageBuilder::new(Compression::None);
     let mut changes = Vec::new();
     for &number in slots {
         builder.begin(ImageStamp {
             kind: ImageKind::Slot,
-            shard: ShardId([7; 20]),
+            shard,
             slot: SlotId::new(number).unwrap(),
             epoch: Epoch(1),
             sequence: SlotSequence(sequence),
@@ -203,6 +212,19 @@ fn the_state_of_another_node_makes_no_start_remove_images() {
     drop(manifest);
     put_back_state(&dir, &other_dir.state());
     assert_eq!(Manifest::open(dir.clone()).unwrap().rows().rows, rows);
+    assert!(image_files::path_of(&dir.images(), 1).exists());
+}
+
+#[test]
+fn an_image_file_of_another_shard_is_refused() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
+    let manifest = Manifest::open(dir.clone()).unwrap();
+    store(&manifest, &[1], 5);
+    publish_of(ShardId([8; 20]), &manifest, &[1], 6);
+    drop(manifest);
+    let error = Manifest::open(dir.clone()).err().unwrap();
+    assert!(error.to_string().contains("another shard"), "{error}");
     assert!(image_files::path_of(&dir.images(), 1).exists());
 }
 
