@@ -5,6 +5,7 @@
 use holdfast_cluster::Failover;
 use holdfast_cluster::view::{Health, NodeView};
 use holdfast_replication::Handle;
+use holdfast_storage::checkpoint::pass::PassError;
 
 use crate::node::Node;
 use crate::platform;
@@ -99,6 +100,27 @@ async fn redirect_clients(node: &Node, mut redirected: u64) {
     }
 }
 
+/// Takes the checkpoint that makes the next start quick, after one that is running. Nothing is lost without
+/// it, because the log has all data.
+pub async fn take_last_checkpoint(node: &Node) {
+    let failure = loop {
+        let store = node.store.clone();
+        match platform::spawn_blocking(move || store.checkpoint()).await {
+            Ok(Ok(_)) => return,
+            Ok(Err(PassError::Running)) => platform::sleep_ms(CHECK_PERIOD_MS).await,
+            // This is usual when the other members of the shard stop, too. If the disk is the reason, the
+            // stop reports that when it syncs the log.
+            Ok(Err(why @ (PassError::LogNotSafe { .. } | PassError::Incomplete))) => {
+                tracing::info!(%why, "no checkpoint at the stop; the next start reads more of the log");
+                return;
+            }
+            Ok(Err(error)) => break error.to_string(),
+            Err(error) => break error.to_string(),
+        }
+    };
+    tracing::warn!(error = %failure, "the checkpoint at the stop failed; the log has all data");
+}
+
 /// Leaves the in-sync set, so that the master does not wait for acknowledgements that will not come. It is
 /// the last thing that a node does while its bus runs.
 pub async fn leave_in_sync_set(node: &Node) {
@@ -123,4 +145,34 @@ pub async fn pass_vote_on(node: &Node) {
 
 fn now_ms() -> u64 {
     platform::monotonic_us() / 1000
+}
+
+#[cfg(all(test, not(feature = "simulation")))]
+mod tests {
+    use std::time::Duration;
+
+    use holdfast_ids::CommitLimit;
+
+    use super::*;
+    use crate::test_node::{TestNode, block_on, wait_until};
+
+    #[test]
+    fn the_last_checkpoint_comes_after_one_that_is_running() {
+        let test = TestNode::standalone();
+        assert_eq!(test.client().call("SET key value"), "OK");
+        let store = &test.node.store;
+        store.log().positions().set_commit_limit(CommitLimit::Nothing);
+        std::thread::scope(|scope| {
+            scope.spawn(|| store.checkpoint().unwrap());
+            wait_until("the first checkpoint begins", || {
+                store.checkpoint_stats().running || store.checkpoint_stats().completed > 0
+            });
+            scope.spawn(|| {
+                std::thread::sleep(Duration::from_millis(100));
+                store.log().positions().set_commit_limit(CommitLimit::default());
+            });
+            block_on(take_last_checkpoint(&test.node));
+        });
+        assert_eq!(store.checkpoint_stats().completed, 2);
+    }
 }

@@ -362,10 +362,8 @@ pub(crate) async fn stop(node: &Arc<Node>, request: ShutdownRequest) -> Result<(
     if request.hand_over {
         graceful_stop::hand_over(node).await;
     }
-    if request.checkpoint
-        && let Err(error) = node.checkpoint().await
-    {
-        tracing::warn!(%error, "the checkpoint at the stop failed; the log has all data");
+    if request.checkpoint {
+        graceful_stop::take_last_checkpoint(node).await;
     }
     let log = node.store.log().clone();
     if let Err(error) = log.write_up_to(log.end().lsn).and_then(|()| log.sync()) {
