@@ -71,6 +71,10 @@ fn up_starts_a_cluster_and_starts_it_again_with_its_data() {
     }
     let secret = assert_has_a_secret_of_its_own(Path::new(dir), first_port);
     assert!(up.interrupt().success());
+    for port in first_port..first_port + 6 {
+        let log = std::fs::read_to_string(format!("{dir}/{port}/node.log")).expect("a node logs");
+        assert!(log.contains("hand_over=false"), "a master would hand over to a node that stops:\n{log}");
+    }
     assert!(std::net::TcpStream::connect(("127.0.0.1", first_port)).is_err(), "a node still listens");
 
     let text =

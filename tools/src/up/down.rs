@@ -6,7 +6,9 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::arguments::DownArguments;
 use super::cluster_file::LocalClusterConfig;
-use super::processes::{TIMEOUT, is_our_node, running_node, terminate};
+use super::connect::PASSWORD;
+use super::options::kept_password;
+use super::processes::{TIMEOUT, ask_all_to_stop, is_our_node, running_node, terminate};
 use crate::print::{counted, print_line};
 
 /// Stops the nodes of a cluster that runs in the background.
@@ -17,11 +19,13 @@ pub fn down(arguments: &DownArguments) -> Result<()> {
     let dir = &arguments.dir;
     let config = LocalClusterConfig::load(dir)?
         .with_context(|| format!("{} holds no cluster (no cluster.json)", dir.display()))?;
-    let mut running = Vec::new();
-    for port in config.ports() {
-        if let Some(pid) = running_node(dir, port) {
+    let running: Vec<(u16, u32)> =
+        config.ports().filter_map(|port| Some((port, running_node(dir, port)?))).collect();
+    PASSWORD.get_or_init(|| kept_password(dir));
+    ask_all_to_stop(&config.host, &running);
+    for &(port, pid) in &running {
+        if is_our_node(pid, port) {
             terminate(pid)?;
-            running.push((port, pid));
         }
     }
     let deadline = Instant::now() + TIMEOUT;

@@ -158,5 +158,5 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     }
     cluster.watch()?;
     print_line("stopping the nodes: each syncs its log and takes a checkpoint");
-    cluster.stop()
+    cluster.stop_together(&config.host)
 }

@@ -59,6 +59,11 @@ pub(super) fn options(arguments: &UpArguments) -> Result<String> {
     Ok(text)
 }
 
+/// The password that the nodes were last started with.
+pub(super) fn kept_password(dir: &Path) -> Option<String> {
+    password(&fs::read_to_string(dir.join(OPTIONS)).ok()?)
+}
+
 pub(super) fn password(configuration: &str) -> Option<String> {
     let words = |line: &str| quoting::split(line.as_bytes()).ok().filter(|words| words.len() == 2);
     let mut lines = configuration.lines().filter_map(words);

@@ -187,6 +187,13 @@ impl LocalCluster {
         Ok(())
     }
 
+    /// As [`Self::stop`], but no master hands over.
+    pub(super) fn stop_together(&mut self, host: &str) -> Result<()> {
+        let nodes: Vec<(u16, u32)> = self.nodes.iter().map(|node| (node.port, node.pid())).collect();
+        ask_all_to_stop(host, &nodes);
+        self.stop()
+    }
+
     pub(super) fn stop(&mut self) -> Result<()> {
         self.nodes.append(&mut self.unanswering);
         for node in &mut self.nodes {
@@ -224,6 +231,23 @@ impl Drop for LocalCluster {
             eprintln!("holdfast: {error:#}");
         }
     }
+}
+
+/// Asks all these nodes (port, process ID) at once to stop without a handover. After SIGTERM each master
+/// would hand over to a replica that is stopping, too. A node that cannot be asked still needs [`terminate`].
+pub(super) fn ask_all_to_stop(host: &str, nodes: &[(u16, u32)]) {
+    let ask = |port: u16, pid: u32| -> Result<()> {
+        let mut node = connect(host, port)?;
+        let info = node.fields(&["INFO", "server"])?;
+        ensure!(info.get("process_id") == Some(&pid.to_string()), "another process has this port");
+        node.call::<()>(&["SHUTDOWN", "NOW"])
+    };
+    std::thread::scope(|scope| {
+        for &(port, pid) in nodes {
+            // A node that stops does not answer, so every outcome is an error.
+            scope.spawn(move || drop(ask(port, pid)));
+        }
+    });
 }
 
 pub(super) fn terminate(pid: u32) -> Result<()> {
