@@ -317,6 +317,9 @@ impl Checkpointer {
                     let covered = horizon.min(source.covered_without(&dirty[index + 1..]));
                     self.manifest.raise_covered_lsn(covered)?;
                     source.on_covered(self.manifest.covered_lsn());
+                } else {
+                    // Images that the tally does not count could hide the loss of an older file.
+                    self.manifest.note_tally()?;
                 }
             }
         }

@@ -297,6 +297,38 @@ fn on_a_full_disk_log_is_released_before_the_pass_ends() {
 }
 
 #[test]
+fn the_tally_follows_each_file_of_a_pass() {
+    struct Watching<'a>(&'a World, &'a DataDir);
+    impl SlotSource for Watching<'_> {
+        fn applied_lsn(&self) -> Lsn {
+            self.0.applied_lsn()
+        }
+        fn dirty_slots(&self) -> Vec<SlotId> {
+            self.0.dirty_slots()
+        }
+        fn copy_slot(
+            &self,
+            slot: SlotId,
+            image: &mut ImageBuilder,
+            store: StoreChunks<'_>,
+        ) -> Result<(), ImageFileError> {
+            assert_eq!(self.1.identity().images.slots, slot.number());
+            self.0.copy_slot(slot, image, store)
+        }
+        fn wait_until_safe(&self, lsn: Lsn) -> Result<(), String> {
+            self.0.wait_until_safe(lsn)
+        }
+        fn on_imaged(&self, slot: SlotId, row: &ImageRow) {
+            self.0.on_imaged(slot, row);
+        }
+    }
+    // Each image gets a file of its own.
+    let scene = scene(3, 100);
+    (0..3).for_each(|number| scene.world.write(number, b"k", b"v"));
+    assert_eq!(scene.checkpointer.run(&Watching(&scene.world, &scene.dir)).unwrap().files, 3);
+}
+
+#[test]
 fn one_pass_runs_at_a_time() {
     struct Nested<'a>(&'a World, &'a Checkpointer);
     impl SlotSource for Nested<'_> {

@@ -40,8 +40,8 @@ pub fn run(manifest: &Manifest, file_size: u64) -> Result<u64, ManifestError> {
     while !rest.is_empty() {
         let moved = move_some(manifest, rest, file_size)?;
         rest = rest.get(moved..).unwrap_or_default();
+        manifest.note_tally()?;
     }
-    manifest.note_tally()?;
     Ok(chosen.len() as u64)
 }
 
