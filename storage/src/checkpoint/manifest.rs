@@ -8,7 +8,7 @@
 //!
 //! | small state | image files | meaning and action |
 //! |---|---|---|
-//! | A. opens, matches its stamp, reaches the header's tally | none is newer than the stamp, and all rows have their bytes | in order |
+//! | A. opens, matches its stamp, reaches the header's tally | none is newer than the stamp or without a row, and all rows have their bytes | in order |
 //! | B. opens, or is missing | anything else | stale: scan the files |
 //! | C. fails, panics, hangs, or does not match its stamp | | broken: set it aside, scan the files |
 //! | D. B or C | the scan finds less than the state's rows or the header's tally | image files were lost: refuse to start |
@@ -29,7 +29,7 @@ use holdfast_ids::Lsn;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::checkpoint::image_files::{self, ImageFile, ImageFileError, ImageFileWriter};
-use crate::checkpoint::image_format::ImageStamp;
+use crate::checkpoint::image_format::{ImageError, ImageStamp};
 use crate::data_dir::{DataDir, DataDirError, ImageTally};
 use crate::node_state::{ImageOf, ImageRow, ImageRows, NodeState, NodeStateError};
 use crate::platform::files;
@@ -546,12 +546,16 @@ fn rebuild_if_stale(
         && (shortfall(dir, known).is_none() || sabotage::is_on(Switch::StaleIndexTrusted));
     // An image that is missing need not be lost: a newer one, which the state lacks, may have replaced it.
     let missing = missing_image(known, found);
-    if seems_current && missing.is_none() {
+    // The start removes the files that no row names. That is never done on the word of the state alone,
+    // which may be another node's.
+    let used = files_of(known);
+    if seems_current && missing.is_none() && found.keys().all(|number| used.contains(number)) {
         return Ok(None);
     }
     let mut rows = match (scan(&directory, dir.identity().images_from), missing) {
         (Ok(rows), _) => rows,
         (Err(_), Some(what)) if seems_current => return refuse(what).map(|()| None),
+        (Err(_), None) if seems_current => return Ok(None),
         (Err(source), _) => return Err(ManifestError::Rebuild { source }),
     };
     for (of, row) in &known.rows {
@@ -600,13 +604,19 @@ fn missing_image(rows: &ImageRows, found: &BTreeMap<u64, u64>) -> Option<String>
 /// without using a manifest.
 ///
 /// # Errors
-/// When a file cannot be read completely.
+/// When a file cannot be read completely, or the images are not all of one shard.
 pub fn scan(directory: &Path, images_from: u64) -> Result<ImageRows, ImageFileError> {
     let mut newest: BTreeMap<ImageOf, (ImageStamp, ImageRow)> = BTreeMap::new();
     let mut newest_file = images_from.saturating_sub(1);
+    let mut shard = None;
     for &number in image_files::list(directory, false)?.range(images_from..).map(|(number, _)| number) {
         newest_file = newest_file.max(number);
-        ImageFile::open(directory, number)?.scan(|stamp, row| {
+        let file = ImageFile::open(directory, number)?;
+        let mut foreign_at = None;
+        file.scan(|stamp, row| {
+            if *shard.get_or_insert(stamp.shard) != stamp.shard {
+                foreign_at = foreign_at.or(Some(row.offset));
+            }
             let known = newest.entry(stamp.of()).or_insert((*stamp, row));
             // A copy that was moved to another file is as fresh as its original. The copy is in the later
             // file, and is taken.
@@ -614,6 +624,10 @@ pub fn scan(directory: &Path, images_from: u64) -> Result<ImageRows, ImageFileEr
                 *known = (*stamp, row);
             }
         })?;
+        if let Some(offset) = foreign_at {
+            let what = "the images before it are of another shard, so image files of two nodes were mixed";
+            return Err(file.damaged(offset, None, ImageError::Order(what)));
+        }
     }
     let rows = newest.into_iter().map(|(of, (_, row))| (of, row)).collect();
     Ok(ImageRows { rows, newest_file, generation: 1 })
