@@ -264,9 +264,7 @@ impl Driver {
                 );
                 driver.refuse_writes();
             }
-            // This log may have lost records that were sent to replicas. In a new epoch, new records cannot
-            // be mistaken for the lost ones.
-            None if driver.stream.member.is_trusted() => driver.lead(driver.store.log().epoch()),
+            None if driver.may_continue_epoch() => driver.lead(driver.store.log().epoch()),
             None => driver.lead(new_standalone_epoch(driver.store.log().epoch())?),
         }
         Ok((driver, standalone))
@@ -371,6 +369,13 @@ impl Driver {
         self.store.directory().identity().in_group && self.store.log().epoch() < FIRST_STANDALONE_EPOCH
     }
 
+    /// Whether no other node can have records of the log's epoch that this node lacks. Otherwise new records
+    /// need a new epoch, or they would be mistaken for those. Replicas may have what this log has lost, and a
+    /// former master may have written more.
+    fn may_continue_epoch(&self) -> bool {
+        self.stream.member.is_trusted() && !self.store.directory().identity().has_followed
+    }
+
     fn refuse_writes(&self) {
         self.status.set_is_replica(true);
         self.store.slots().close_to_commands();
@@ -428,6 +433,11 @@ impl Driver {
                 }
             }
             Ok(lead) if self.following != Some(lead) => {
+                // It waits for the disk, but only once in the directory's life.
+                if let Err(error) = self.store.directory().set_has_followed() {
+                    tracing::error!(%error, "the master cannot be followed yet; tried again");
+                    return;
+                }
                 let bus = stream_address(asked);
                 self.book.learn_at(lead.master, NodeAddresses { bus, data: asked });
                 self.following = Some(lead);

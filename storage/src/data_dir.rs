@@ -110,6 +110,7 @@ impl DataDir {
                 earlier: EarlierStarts::default(),
                 in_group: false,
                 has_log: false,
+                has_followed: false,
                 images: ImageTally::default(),
             },
         };
@@ -326,6 +327,17 @@ impl DataDir {
             return Ok(());
         }
         self.change(|identity| identity.has_log = true)
+    }
+
+    /// Notes durably that the node follows a master without a cluster.
+    ///
+    /// # Errors
+    /// When the header cannot be written.
+    pub fn set_has_followed(&self) -> Result<(), DataDirError> {
+        if self.identity().has_followed {
+            return Ok(());
+        }
+        self.change(|identity| identity.has_followed = true)
     }
 
     /// Whether the log is sure to have everything that this node ever acknowledged: no power cut can have

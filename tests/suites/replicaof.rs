@@ -202,6 +202,20 @@ fn a_forced_failover_does_not_wait_for_its_replica_beyond_the_timeout() {
 }
 
 #[test]
+fn a_replica_that_starts_as_a_master_does_not_mix_its_records_with_those_of_its_master() {
+    let Pair { one, mut two, _directory } = following_pair();
+    two.kill();
+    assert!(call(&one, &["SET", "b", "1"]).is_ok());
+    two.start();
+    // The first record is as long as the other node's, so that the logs seem to fit together.
+    for key in ["c", "d"] {
+        assert!(call(&two, &["SET", key, "1"]).is_ok());
+    }
+    assert!(replicaof(&one, &two).is_ok());
+    wait_until_follows(&one, &two);
+}
+
+#[test]
 fn a_replica_that_was_a_master_for_a_while_follows_its_old_master_again() {
     let Pair { one, two, _directory } = pair(|_| Vec::new());
     fill(&one, "before", 20);
