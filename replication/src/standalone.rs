@@ -69,6 +69,8 @@ const NO_SECRET: &str = "This node has no secret, and a master without one lets 
 pub struct Standalone {
     /// The server's interface to it.
     pub handle: Handle,
+    /// The master that the configuration named at the start.
+    pub first_master: Option<SocketAddr>,
     /// The master that the operator wants this node to follow.
     wanted_master: watch::Sender<Option<SocketAddr>>,
     status: Arc<Status>,
@@ -229,6 +231,7 @@ impl Driver {
         let (wish_sender, wishes) = mpsc::unbounded_channel();
         let standalone = Standalone {
             handle: Handle::new(status.clone(), request_sender, stream.byte_source.clone(), None),
+            first_master: config.master,
             wanted_master: wanted_sender.clone(),
             status: status.clone(),
             me: me.clone(),

@@ -216,6 +216,30 @@ fn a_replica_that_starts_as_a_master_does_not_mix_its_records_with_those_of_its_
 }
 
 #[test]
+fn the_roles_after_a_failover_and_config_rewrite_survive_a_restart() {
+    let Pair { mut one, mut two, _directory: directory } = following_pair();
+    let texts = [String::new(), format!("replicaof 127.0.0.1 {}\n", one.port)];
+    for (node, text) in [&mut one, &mut two].into_iter().zip(texts) {
+        let file = directory.path().join(format!("{}.conf", node.port));
+        std::fs::write(&file, text).expect("the file can be written");
+        node.set_config(file.to_str().expect("a plain name"));
+        node.kill();
+        node.start();
+    }
+    assert!(call(&one, &["SET", "restarted", "value"]).is_ok());
+    wait_until_follows(&two, &one);
+    wait_for("FAILOVER to be taken", || call(&one, &["FAILOVER"]).is_ok());
+    wait_until_follows(&one, &two);
+    for node in [&mut two, &mut one] {
+        assert!(call(node, &["CONFIG", "REWRITE"]).is_ok());
+        node.kill();
+        node.start();
+    }
+    assert!(call(&two, &["SET", "after", "value"]).is_ok());
+    wait_until_follows(&one, &two);
+}
+
+#[test]
 fn a_replica_that_was_a_master_for_a_while_follows_its_old_master_again() {
     let Pair { one, two, _directory } = pair(|_| Vec::new());
     fill(&one, "before", 20);

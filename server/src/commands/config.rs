@@ -8,11 +8,21 @@ use crate::config::SetError;
 use crate::node::Node;
 use crate::resp::ReplyWriter;
 
+/// REPLICAOF and FAILOVER change the master. A file that names the former one makes a master drop its data at
+/// the next start. An unchanged master keeps its text, which may be a host name.
+fn update_replicaof(node: &Node) {
+    let Some(standalone) = &node.standalone else { return };
+    let master = standalone.master();
+    let text = master.map(|master| format!("{} {}", master.ip(), master.port())).unwrap_or_default();
+    node.config.set_replicaof((master != standalone.first_master).then_some(text.as_str()));
+}
+
 /// CONFIG
 pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let arguments = context.call.arguments;
     let node: &Node = context.node;
     let reply = &mut context.call.reply;
+    update_replicaof(node);
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"get", patterns) => get(node, patterns, reply),
         (b"set", pairs) => {
