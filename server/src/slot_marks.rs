@@ -100,9 +100,12 @@ impl SlotMarks {
     }
 
     /// Removes marks that have come true or no longer can, so that a slot that comes back later has no mark.
+    /// A master that has become a replica loses all: they would stop every reshard, and it refuses SETSLOT.
     pub fn remove_outdated(&self, view: &View, now_ms: u64) {
         let is_mine = |slot| matches!(view.owner(slot), Owner::Me(_));
+        let is_replica = view.myself().is_some_and(|me| me.replica_of.is_some());
         self.marks.lock().retain(|&slot, marked| match marked.mark {
+            _ if is_replica => false,
             Mark::Migrating(_) => is_mine(slot),
             Mark::Importing(_) => !is_mine(slot),
         });

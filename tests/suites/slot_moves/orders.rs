@@ -205,6 +205,19 @@ fn a_client_can_withdraw_an_order_and_the_series_learns_of_it() {
 }
 
 #[test]
+fn a_target_that_becomes_a_replica_shows_no_open_slot() {
+    let cluster = ClusterUnderTest::formed(SUITE, "marked-replica", OPTIONS);
+    cluster.wait_replicas_caught_up();
+    let (from, to) = two_masters(&cluster, 0);
+    assert!(cluster.ask(to, &["CLUSTER", "SETSLOT", "0", "IMPORTING", &cluster.id(from)]).is_ok());
+    assert!(cluster.ask(cluster.replica_of(to, to), &["CLUSTER", "FAILOVER"]).is_ok());
+    cluster.wait_until("the mark to go", PATIENCE, || {
+        let nodes = cluster.ask(to, &["CLUSTER", "NODES"]).text();
+        nodes.contains("-<-").then_some(nodes)
+    });
+}
+
+#[test]
 fn valkey_cli_moves_slots_atomically() {
     let cluster = CLUSTER.lend();
     let (from, to) = two_masters(&cluster, 7000);
