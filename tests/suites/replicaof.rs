@@ -240,6 +240,23 @@ fn the_roles_after_a_failover_and_config_rewrite_survive_a_restart() {
 }
 
 #[test]
+fn a_failover_passes_over_a_replica_that_has_everything_but_hangs() {
+    let Pair { one, two, _directory: directory } = following_pair();
+    let three = Node::started(BINARY, &directory.path().join("three"), &[]);
+    assert!(replicaof(&three, &one).is_ok());
+    wait_until_follows(&three, &one);
+    assert_eq!(call(&one, &["WAIT", "2", "0"]), Reply::Integer(2));
+    let two_is_first = info(&one, "slave0").contains(&format!("port={},", two.port));
+    let (hanging, living) = if two_is_first { (&two, &three) } else { (&three, &two) };
+    hanging.signal(libc::SIGSTOP);
+    hanging.wait_until_stopped();
+    assert!(call(&one, &["FAILOVER"]).is_ok());
+    wait_for_failover_state(&one, "no-failover");
+    assert_eq!(info(living, "role"), "master");
+    hanging.signal(libc::SIGCONT);
+}
+
+#[test]
 fn a_replica_that_was_a_master_for_a_while_follows_its_old_master_again() {
     let Pair { one, two, _directory } = pair(|_| Vec::new());
     fill(&one, "before", 20);

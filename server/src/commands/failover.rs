@@ -12,7 +12,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use holdfast_ids::Lsn;
+use holdfast_ids::{Lsn, NodeId};
 use holdfast_replication::{HandOverError, ReplicaInfo, Standalone};
 use holdfast_storage::log::FsyncPolicy;
 
@@ -77,7 +77,10 @@ pub fn failover(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     *stage = Stage::WaitingForSync;
     node.failover.set_aborted(false);
     node.pause.hold_writes(Some(i64::MAX as u64));
-    tokio::task::spawn_local(Failover { node: node.clone(), standalone: standalone.clone(), options }.run());
+    let began_ms = platform::monotonic_ms();
+    tokio::task::spawn_local(
+        Failover { node: node.clone(), standalone: standalone.clone(), options, began_ms }.run(),
+    );
     context.call.reply.ok();
     Ok(Next::Reply)
 }
@@ -144,6 +147,8 @@ struct Failover {
     node: Arc<Node>,
     standalone: Standalone,
     options: Options,
+    /// By the monotonic clock.
+    began_ms: u64,
 }
 
 /// The replica that is to lead, and how much of the log it must have.
@@ -158,7 +163,7 @@ impl Failover {
     async fn run(self) {
         let others = self.standalone.handle.replicas();
         let result = match self.wait_for_successor().await {
-            Ok(successor) => self.promote(&successor).await.map(|()| successor.replica),
+            Ok(successor) => self.promote(successor).await,
             Err(why) => Err(why),
         };
         self.end(&result);
@@ -192,19 +197,18 @@ impl Failover {
 
     /// Steps 1 and 2. If there is a successor, the slots are closed.
     async fn wait_for_successor(&self) -> Result<Successor, String> {
-        let began_ms = platform::monotonic_ms();
         loop {
             if self.node.failover.is_aborted() {
                 return Err(ABORTED.into());
             }
-            if self.caught_up()?.is_some() {
+            if self.caught_up(&[])?.is_some() {
                 self.close_slots().await?;
-                match self.caught_up()? {
+                match self.caught_up(&[])? {
                     Some(successor) => return Ok(successor),
                     None => self.node.store.slots().open_to_commands(),
                 }
             }
-            if self.options.timeout_ms.is_some_and(|ms| platform::monotonic_ms() - began_ms >= ms) {
+            if self.has_timed_out() {
                 if !self.options.force {
                     return Err("no replica had the whole log before the timeout".into());
                 }
@@ -214,6 +218,10 @@ impl Failover {
             }
             platform::sleep_ms(CHECK_PERIOD_MS).await;
         }
+    }
+
+    fn has_timed_out(&self) -> bool {
+        self.options.timeout_ms.is_some_and(|ms| platform::monotonic_ms() - self.began_ms >= ms)
     }
 
     fn candidates(&self) -> impl Iterator<Item = ReplicaInfo> {
@@ -226,13 +234,14 @@ impl Failover {
 
     /// A replica that has the whole log. Under `appendfsync always` it must have it on its disk, as this node
     /// has promised to its clients.
-    fn caught_up(&self) -> Result<Option<Successor>, String> {
+    fn caught_up(&self, except: &[NodeId]) -> Result<Option<Successor>, String> {
         let log = self.node.store.log();
         let (end, needs_disk) = (log.end().lsn, log.fsync_policy() == FsyncPolicy::Always);
         log.submit(end).map_err(|error| error.to_string())?;
         let has_all =
             |replica: &ReplicaInfo| end <= if needs_disk { replica.durable_lsn } else { replica.written_lsn };
-        Ok(self.candidates().find(has_all).map(|replica| Successor { replica, needed_lsn: end }))
+        let found = self.candidates().filter(|replica| !except.contains(&replica.node)).find(has_all);
+        Ok(found.map(|replica| Successor { replica, needed_lsn: end }))
     }
 
     /// On another thread, because it waits for running scripts.
@@ -242,18 +251,27 @@ impl Failover {
         closed.map_err(|error| error.to_string())
     }
 
-    /// Step 3.
-    async fn promote(&self, successor: &Successor) -> Result<(), String> {
+    /// Step 3. Returns the new master. A replica that has the whole log may hang all the same. Until one has
+    /// got the question, the timeout holds, and another one may take its place.
+    async fn promote(&self, mut successor: Successor) -> Result<ReplicaInfo, String> {
         *self.node.failover.stage.lock() = Stage::InProgress;
         let (began_ms, mut may_lead) = (platform::monotonic_ms(), false);
+        let mut unreachable = Vec::new();
         // An attempt is never cut short: its answer says whether this node may take writes again.
         while !self.node.failover.is_aborted() {
-            match self.standalone.ask_to_lead(&successor.replica, successor.needed_lsn).await {
-                Ok(()) => return Ok(()),
+            let answer = self.standalone.ask_to_lead(&successor.replica, successor.needed_lsn).await;
+            match answer {
+                Ok(()) => return Ok(successor.replica),
                 Err(HandOverError::Refused(why)) => return Err(why),
+                Err(HandOverError::NotAsked(_)) if may_lead => {}
                 Err(HandOverError::NotAsked(why)) => {
-                    if !may_lead && platform::monotonic_ms() - began_ms > UNREACHABLE_MS_MAX {
+                    let is_late = self.has_timed_out() && !self.options.force;
+                    if is_late || platform::monotonic_ms() - began_ms > UNREACHABLE_MS_MAX {
                         return Err(why);
+                    }
+                    unreachable.push(successor.replica.node);
+                    if let Some(other) = self.caught_up(&unreachable)? {
+                        successor = other;
                     }
                 }
                 Err(HandOverError::NoAnswer(why)) => {
