@@ -69,6 +69,8 @@ const NO_SECRET: &str = "This node has no secret, and a master without one lets 
 pub struct Standalone {
     /// The server's interface to it.
     pub handle: Handle,
+    /// The master that the configuration named at the start.
+    pub first_master: Option<SocketAddr>,
     /// The master that the operator wants this node to follow.
     wanted_master: watch::Sender<Option<SocketAddr>>,
     status: Arc<Status>,
@@ -229,6 +231,7 @@ impl Driver {
         let (wish_sender, wishes) = mpsc::unbounded_channel();
         let standalone = Standalone {
             handle: Handle::new(status.clone(), request_sender, stream.byte_source.clone(), None),
+            first_master: config.master,
             wanted_master: wanted_sender.clone(),
             status: status.clone(),
             me: me.clone(),
@@ -264,9 +267,7 @@ impl Driver {
                 );
                 driver.refuse_writes();
             }
-            // This log may have lost records that were sent to replicas. In a new epoch, new records cannot
-            // be mistaken for the lost ones.
-            None if driver.stream.member.is_trusted() => driver.lead(driver.store.log().epoch()),
+            None if driver.may_continue_epoch() => driver.lead(driver.store.log().epoch()),
             None => driver.lead(new_standalone_epoch(driver.store.log().epoch())?),
         }
         Ok((driver, standalone))
@@ -371,6 +372,13 @@ impl Driver {
         self.store.directory().identity().in_group && self.store.log().epoch() < FIRST_STANDALONE_EPOCH
     }
 
+    /// Whether no other node can have records of the log's epoch that this node lacks. Otherwise new records
+    /// need a new epoch, or they would be mistaken for those. Replicas may have what this log has lost, and a
+    /// former master may have written more.
+    fn may_continue_epoch(&self) -> bool {
+        self.stream.member.is_trusted() && !self.store.directory().identity().has_followed
+    }
+
     fn refuse_writes(&self) {
         self.status.set_is_replica(true);
         self.store.slots().close_to_commands();
@@ -428,6 +436,11 @@ impl Driver {
                 }
             }
             Ok(lead) if self.following != Some(lead) => {
+                // It waits for the disk, but only once in the directory's life.
+                if let Err(error) = self.store.directory().set_has_followed() {
+                    tracing::error!(%error, "the master cannot be followed yet; tried again");
+                    return;
+                }
                 let bus = stream_address(asked);
                 self.book.learn_at(lead.master, NodeAddresses { bus, data: asked });
                 self.following = Some(lead);

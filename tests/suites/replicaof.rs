@@ -202,6 +202,61 @@ fn a_forced_failover_does_not_wait_for_its_replica_beyond_the_timeout() {
 }
 
 #[test]
+fn a_replica_that_starts_as_a_master_does_not_mix_its_records_with_those_of_its_master() {
+    let Pair { one, mut two, _directory } = following_pair();
+    two.kill();
+    assert!(call(&one, &["SET", "b", "1"]).is_ok());
+    two.start();
+    // The first record is as long as the other node's, so that the logs seem to fit together.
+    for key in ["c", "d"] {
+        assert!(call(&two, &["SET", key, "1"]).is_ok());
+    }
+    assert!(replicaof(&one, &two).is_ok());
+    wait_until_follows(&one, &two);
+}
+
+#[test]
+fn the_roles_after_a_failover_and_config_rewrite_survive_a_restart() {
+    let Pair { mut one, mut two, _directory: directory } = following_pair();
+    let texts = [String::new(), format!("replicaof 127.0.0.1 {}\n", one.port)];
+    for (node, text) in [&mut one, &mut two].into_iter().zip(texts) {
+        let file = directory.path().join(format!("{}.conf", node.port));
+        std::fs::write(&file, text).expect("the file can be written");
+        node.set_config(file.to_str().expect("a plain name"));
+        node.kill();
+        node.start();
+    }
+    assert!(call(&one, &["SET", "restarted", "value"]).is_ok());
+    wait_until_follows(&two, &one);
+    wait_for("FAILOVER to be taken", || call(&one, &["FAILOVER"]).is_ok());
+    wait_until_follows(&one, &two);
+    for node in [&mut two, &mut one] {
+        assert!(call(node, &["CONFIG", "REWRITE"]).is_ok());
+        node.kill();
+        node.start();
+    }
+    assert!(call(&two, &["SET", "after", "value"]).is_ok());
+    wait_until_follows(&one, &two);
+}
+
+#[test]
+fn a_failover_passes_over_a_replica_that_has_everything_but_hangs() {
+    let Pair { one, two, _directory: directory } = following_pair();
+    let three = Node::started(BINARY, &directory.path().join("three"), &[]);
+    assert!(replicaof(&three, &one).is_ok());
+    wait_until_follows(&three, &one);
+    assert_eq!(call(&one, &["WAIT", "2", "0"]), Reply::Integer(2));
+    let two_is_first = info(&one, "slave0").contains(&format!("port={},", two.port));
+    let (hanging, living) = if two_is_first { (&two, &three) } else { (&three, &two) };
+    hanging.signal(libc::SIGSTOP);
+    hanging.wait_until_stopped();
+    assert!(call(&one, &["FAILOVER"]).is_ok());
+    wait_for_failover_state(&one, "no-failover");
+    assert_eq!(info(living, "role"), "master");
+    hanging.signal(libc::SIGCONT);
+}
+
+#[test]
 fn a_replica_that_was_a_master_for_a_while_follows_its_old_master_again() {
     let Pair { one, two, _directory } = pair(|_| Vec::new());
     fill(&one, "before", 20);
