@@ -252,4 +252,15 @@ mod tests {
         assert!(result.contains("selected-slots 25 net-bytes-all-commands-all-slots 50 "), "{result}");
         assert!(result.ends_with("by-net-bytes [a 25]]]"), "{result}");
     }
+
+    #[test]
+    fn the_cursor_of_a_scan_of_the_cluster_is_no_key() {
+        let test = TestNode::cluster();
+        let mut client = test.client();
+        for command in ["HOTKEYS START METRICS 1 NET", "CLUSTERSCAN 0", "CLUSTERSCAN 0-{a}-0", "GET a"] {
+            client.call(command);
+        }
+        let result = client.call("HOTKEYS GET");
+        assert!(result.ends_with("by-net-bytes [a 25]]]"), "{result}");
+    }
 }

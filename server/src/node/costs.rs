@@ -28,6 +28,10 @@ impl Node {
 
     #[cold]
     fn charge_keys(&self, id: CommandId, cost: &Cost<'_>) {
+        if id == CommandId::Clusterscan {
+            // Its cursor is routed like a key, but is none, and a page has keys of many slots.
+            return;
+        }
         let spec = id.spec_for(cost.words);
         let keys: SmallVec<[&[u8]; 8]> =
             key_indexes_with_spec(spec, cost.words).map(|index| cost.words[index]).collect();
