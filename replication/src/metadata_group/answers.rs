@@ -64,9 +64,12 @@ async fn answer_in(run: &Run, question: Question) -> Answer {
             answer.map_or_else(|e| failed(e.to_string()), Answer::Append)
         }
         Question::Vote(request) => {
+            let term = request.vote.leader_id().get_term();
             let answer = run.raft.vote(request).await;
             if answer.as_ref().is_ok_and(|answer| answer.vote_granted) {
                 run.leader_watch.note_vote();
+            } else {
+                run.leader_watch.note_refusal(term);
             }
             answer.map_or_else(|e| failed(e.to_string()), Answer::Vote)
         }

@@ -49,6 +49,8 @@ struct LastLeader {
     ended_ms: u64,
     /// This node has voted for another member, which gets time to win until then.
     voted_until_ms: u64,
+    /// The highest term in which this node has refused its vote.
+    refused_term: u64,
 }
 
 impl LeaderWatch {
@@ -89,6 +91,19 @@ impl LeaderWatch {
     /// Notes that this node has voted for a candidate.
     pub fn note_vote(&self) {
         self.0.lock().voted_until_ms = platform::now_ms() + CANDIDATE_MS;
+    }
+
+    /// Notes that this node has refused a candidate its vote.
+    pub fn note_refusal(&self, term: u64) {
+        let mut last = self.0.lock();
+        last.refused_term = last.refused_term.max(term);
+    }
+
+    /// By how many terms this node goes on from `term` when it stands. openraft refuses a candidate whose log
+    /// is too short without taking over its term. One term on, this node would only draw level with that
+    /// candidate, and lose to it if it has the higher id: again and again, while neither can win.
+    fn terms_to_advance(&self, term: u64) -> u64 {
+        if self.0.lock().refused_term > term { 2 } else { 1 }
     }
 
     /// The last leader, if its process has ended.
@@ -145,8 +160,10 @@ pub async fn follow(
             && is_due(&leader_watch, &now, settings)
             && majority_agrees(&now, &clients, settings).await
         {
-            if raft.trigger().elect().await.is_err() {
-                return;
+            for _ in 0..leader_watch.terms_to_advance(now.current_term) {
+                if raft.trigger().elect().await.is_err() {
+                    return;
+                }
             }
             platform::sleep_ms(candidate_ms + fastrand::u64(..candidate_ms)).await;
             candidate_ms = (candidate_ms * 2).min(CANDIDATE_MS_MAX);
@@ -206,6 +223,13 @@ async fn majority_agrees(metrics: &Metrics, clients: &MemberClients, settings: S
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_candidate_overtakes_one_that_it_has_refused() {
+        let leader_watch = LeaderWatch::now();
+        leader_watch.note_refusal(8);
+        assert_eq!([7, 8].map(|term| leader_watch.terms_to_advance(term)), [2, 1]);
+    }
 
     #[test]
     fn late_messages_of_an_ended_leader_are_ignored_and_a_new_leader_counts_at_once() {
