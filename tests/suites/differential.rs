@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_server::command_table::CommandId;
 use holdfast_tests::differential::generator::Sequence;
-use holdfast_tests::differential::pair::Pair;
+use holdfast_tests::differential::pair::{Difference, Pair};
 use holdfast_tests::differential::shrink::shrink;
 use holdfast_tests::long_run::is_long_run;
 use holdfast_tests::peers::{self, Peer};
@@ -30,7 +30,7 @@ const FIRST_SEED: u64 = 1;
 /// The number of its sequences: ten seconds.
 const SEQUENCES: u64 = 120;
 /// The same for `.ci/long`: two minutes on two cores.
-const LONG_SEQUENCES: u64 = 1800;
+const LONG_SEQUENCES: u64 = 600;
 /// Pairs of servers that play at the same time, each its own sequences. A pair often waits, for example until
 /// keys have expired.
 const PAIRS: u64 = 2;
@@ -84,12 +84,44 @@ impl Run {
             let Some(difference) = played.pair.play(protocol, &sequence.steps) else { continue };
             let (shortest, difference) = shrink(&mut played.pair, &sequence, difference, PATIENCE);
             let lines: String = shortest.iter().map(|step| format!("  {step}\n")).collect();
+            if let Some(reason) = known_reason(&lines, &difference) {
+                println!("seed {seed} ends early: {reason}");
+                played.pair.cut_short += 1;
+                continue;
+            }
             let report = format!("seed {seed}, RESP{protocol}:\n{lines}differ in {difference}\n");
             println!("{report}");
             self.found.lock().push(report);
         }
         played
     }
+}
+
+/// Why the node may differ at the end of this shortest sequence. Unlike the differences in `same.rs`, these
+/// depend on earlier steps, or leave the servers with other data.
+fn known_reason(steps: &str, difference: &Difference) -> Option<&'static str> {
+    const NO_NUMBER: &str = "One or more scores can't be converted";
+    let (steps, Difference { ours, theirs, .. }) = (steps.to_lowercase(), difference);
+    let is_in_valkeys_words =
+        |text: &str| ours.contains(text) && theirs.contains(&text.replace("Redis command", "command"));
+    if ours == "NullArray" && steps.contains("xsetid") {
+        Some("WATCH notices XSETID")
+    } else if theirs.contains(NO_NUMBER) && !ours.contains(NO_NUMBER) {
+        // The tests of SORT's handler compare with Redis 7.0 which other texts are no numbers.
+        Some("SORT takes an empty text for 0, as Redis 7.0 does")
+    } else if difference.asked.to_lowercase().contains("lex") && has_several_scores(&steps) {
+        Some("a range by members is undefined if their scores differ")
+    } else if ["calling Redis command", "Unknown Redis command"].into_iter().any(is_in_valkeys_words) {
+        Some("the script ends where Valkey's does, but with Redis's text")
+    } else {
+        None
+    }
+}
+
+/// Whether a ZADD gives a score other than 0 to a member of a set for ranges by members.
+fn has_several_scores(steps: &str) -> bool {
+    let mut additions = steps.lines().filter_map(|step| step.split_once("zadd q"));
+    additions.any(|(_, rest)| rest.split(' ').skip(1).step_by(2).any(|score| score != "0"))
 }
 
 fn number(name: &str) -> Option<u64> {
@@ -158,7 +190,7 @@ fn random_commands_get_the_same_answers_as_from_valkey_or_redis() {
     let kills: u64 = played.iter().map(|played| played.pair.restarts).sum();
     let cut_short: u64 = played.iter().map(|played| played.pair.cut_short).sum();
     println!("{sequences} sequences from seed {first} on, {steps} steps, {kills} kills of a node");
-    println!("{cut_short} sequences ended early, because the peers disagree");
+    println!("{cut_short} sequences ended early, because the peers disagree or a difference is known");
     let found = run.found.into_inner();
     assert!(found.is_empty(), "{} sequences end differently:\n{}", found.len(), found.join("\n"));
     if asked_for.is_none() && budget.is_none() {

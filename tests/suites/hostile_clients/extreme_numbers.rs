@@ -67,6 +67,8 @@ fn extreme_numbers_are_answered_as_redis_answers_them() {
         "SLOWLOG",
         "SPOP",
         "LPOS l a RANK",
+        // An ID below 1 is refused, as by CLIENT KILL.
+        "CLIENT LIST ID",
     ];
     compare(&servers(&[]), GRAMMAR, OWN);
 }
