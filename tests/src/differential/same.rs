@@ -104,8 +104,9 @@ fn may_differ(words: &Words, ours: &Reply, theirs: &Reply) -> bool {
             // Small sets and lists are encoded as a listpack since Redis 7.2; older versions use a hashtable
             // and a quicklist.
             ("listpack", "hashtable" | "quicklist")
-            // A peer remembers that APPEND or SETRANGE has made a string. holdfast names it by its content.
+            // A peer remembers which command has made a string. holdfast names it by its content.
             | ("embstr" | "int", "raw")
+            | ("int", "embstr")
         ),
         (_, Reply::Error(ours), Reply::Error(theirs)) => is_about_fields(ours, theirs),
         _ => false,
