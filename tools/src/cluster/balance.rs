@@ -231,10 +231,7 @@ fn move_slots(source: &mut NodeClient, to: &str, slots: &[u16]) -> Result<()> {
     words.extend(ranges.iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]));
     words.extend(["NODE".to_owned(), to.to_owned()]);
     source.call::<()>(&words.iter().map(String::as_str).collect::<Vec<_>>())?;
-    let text = |(first, last): &(u16, u16)| {
-        if first == last { first.to_string() } else { format!("{first}-{last}") }
-    };
-    let shown = ranges.iter().map(text).collect::<Vec<_>>().join(" ");
+    let shown = ranges.iter().map(|(first, last)| format!("{first}-{last}")).collect::<Vec<_>>().join(" ");
     loop {
         let moves: Vec<BTreeMap<String, String>> = source.call(&["CLUSTER", "GETSLOTMIGRATIONS"])?;
         // The newest move comes first.
