@@ -49,7 +49,7 @@ pub const ALL: [Sabotage; 41] = [
     broken(Switch::TokensUnsafe, Scene::IsolatedApplications, 12, Finding::Tokens),
     broken(Switch::MessagesNotGated, Scene::IsolatedApplications, 12, Finding::Messages),
     broken(Switch::SilentTargetAwaited, Scene::ShortHandovers, 3, Finding::LongWait),
-    broken(Switch::SlotsMovedTooEarly, Scene::MovingSlots, 12, Finding::Acknowledged),
+    broken(Switch::SlotsMovedTooEarly, Scene::MovingSlots, 12, Finding::History),
     broken(Switch::MovingSlotsServed, Scene::MovingSlots, 12, Finding::Acknowledged),
     broken(Switch::ReadsDuringHandOver, Scene::UnheardMove, 12, Finding::History),
     broken(Switch::LeftoversKept, Scene::SlotThereAndBack, 12, Finding::Jobs),
