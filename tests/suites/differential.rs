@@ -19,6 +19,7 @@ use holdfast_server::command_table::CommandId;
 use holdfast_tests::differential::generator::Sequence;
 use holdfast_tests::differential::pair::{Difference, Pair};
 use holdfast_tests::differential::shrink::shrink;
+use holdfast_tests::differential::step::Step;
 use holdfast_tests::long_run::is_long_run;
 use holdfast_tests::peers::{self, Peer};
 use holdfast_tests::skip::skip_test;
@@ -75,6 +76,7 @@ impl Run {
         let pair =
             Pair::start(BINARY, &self.peers, directory, &["--wal-segment-size", "1mb", "--databases", "16"]);
         let mut played = Played { pair, sequences: 0, steps: 0 };
+        play_rare_commands(&mut played.pair);
         while let Some(seed) = self.next_seed() {
             let mut sequence = Sequence::of_seed(seed, &self.peers);
             sequence.steps.retain(|step| !step.begins_with(&self.without));
@@ -94,6 +96,24 @@ impl Run {
             self.found.lock().push(report);
         }
         played
+    }
+}
+
+/// Commands that need a certain group or entry, so that random sequences seldom get more than an error.
+fn play_rare_commands(pair: &mut Pair) {
+    let commands = [
+        "XADD y 1-1 a 1",
+        "XADD y 2-1 b 2",
+        "XGROUP CREATE y g 0",
+        "XREADGROUP GROUP g k COUNT 1 STREAMS y >",
+        "XREADGROUP GROUP g k STREAMS y 0",
+        "XIDMPRECORD y producer message 2-1",
+        "XADD y IDMP producer message * b 2",
+    ];
+    let known = if pair.a_peer_has("xidmprecord") { &commands[..] } else { &commands[..5] };
+    let call = |text: &&str| Step::Call { client: 0, words: text.split(' ').map(Into::into).collect() };
+    if let Some(difference) = pair.play(2, &known.iter().map(call).collect::<Vec<_>>()) {
+        panic!("{known:?} differ in {difference}");
     }
 }
 
