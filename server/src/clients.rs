@@ -166,7 +166,7 @@ impl ClientInfo {
         if letters.is_empty() { "N".to_owned() } else { letters }
     }
 
-    /// What it has said with CLIENT CAPA, as the letters of CLIENT LIST.
+    /// The capabilities that the client has announced with CLIENT CAPA, as the letters of CLIENT LIST.
     pub fn capabilities(&self) -> &'static str {
         if self.follows_redirects.load(Ordering::Relaxed) { "r" } else { "" }
     }

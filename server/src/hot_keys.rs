@@ -25,7 +25,7 @@ struct Candidate {
     name: Box<[u8]>,
     /// Its weight since it was entered. So it is never more than the key's true weight.
     measured: u64,
-    /// The same, less what it has lost when the table was full.
+    /// The sum above, less what was taken off the key whenever the table was full.
     left: u64,
 }
 

@@ -13,7 +13,7 @@ const LARGE_BYTES: u64 = 256 << 20;
 /// Forbids huge pages until the process is large. A thread of its own watches that, because most nodes
 /// become large while they load their data.
 pub fn forbid_while_small() -> io::Result<()> {
-    // Whoever has started this process without them does not want them.
+    // If the operator has started the process with huge pages forbidden, they stay forbidden.
     if !platform::allow_huge_pages(false)? {
         return Ok(());
     }
