@@ -440,6 +440,8 @@ fn a_commit_does_not_wake_workers_that_hold_no_reply() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let node = Node::started(BINARY, directory.path(), &["--io-threads", "4", "--appendfsync", "always"]);
     let mut client = node.client();
+    // A thread names itself, so the node may serve before all its workers can be found.
+    wait_until("four workers", || sleeps_of_workers(node.pid()).len() == 4);
     let before = sleeps_of_workers(node.pid());
     let began = Instant::now();
     for _ in 0..400 {
