@@ -181,12 +181,22 @@ fn indexes(spec: &KeySpec, arguments: Arguments<'_>) -> Option<IndexRange> {
 fn keyword_position(arguments: Arguments<'_>, keyword: &str, from: i32) -> Option<usize> {
     let is_keyword = |&index: &usize| arguments[index].eq_ignore_ascii_case(keyword.as_bytes());
     match usize::try_from(from) {
+        Ok(_) if keyword == "STREAMS" => streams_position(arguments),
         Ok(from) => (from..arguments.len()).find(is_keyword),
         Err(_) => {
             let from = arguments.len().checked_sub(from.unsigned_abs() as usize)?;
             (1..=from).rev().find(is_keyword)
         }
     }
+}
+
+/// The option STREAMS of XREAD and XREADGROUP. A group or a consumer may have that name, too.
+fn streams_position(arguments: Arguments<'_>) -> Option<usize> {
+    let mut index = 1;
+    while !arguments.get(index)?.eq_ignore_ascii_case(b"STREAMS") {
+        index += if arguments[index].eq_ignore_ascii_case(b"GROUP") { 3 } else { 1 };
+    }
+    Some(index)
 }
 
 /// A key of a command, and what the command does with it.
@@ -290,6 +300,11 @@ mod tests {
     fn found(text: &str) -> Vec<usize> {
         let words = words(text);
         key_indexes(CommandId::lookup(words[0]).unwrap(), &words).collect()
+    }
+
+    #[test]
+    fn a_group_or_a_consumer_may_be_called_streams() {
+        assert_eq!(found("XREADGROUP COUNT 1 GROUP streams streams STREAMS key >"), [7]);
     }
 
     fn getkeys(text: &str) -> String {
