@@ -8,11 +8,12 @@ use std::sync::atomic::Ordering;
 
 use arc_swap::{ArcSwap, Cache};
 use holdfast_cluster::asks::{Ask, Failover};
-use holdfast_cluster::change::{Change, Outcome};
+use holdfast_cluster::change::{Change, Outcome, Refusal};
 use holdfast_cluster::interface::Settings;
 use holdfast_cluster::join::Target;
 use holdfast_cluster::shard_register::Pending;
 use holdfast_cluster::slot_orders::{SlotOrders, SlotRequest};
+use holdfast_cluster::stored_users::UsersChange;
 use holdfast_cluster::view::{Routes, View};
 use holdfast_ids::{NodeId, SlotId, SlotRange};
 use holdfast_storage::data_dir::DataDir;
@@ -100,6 +101,12 @@ impl Handle {
     /// As [`Handle::has_lease`], for the moment at which the caller read the monotonic clock.
     pub fn had_lease_at(&self, monotonic_ns: u64) -> bool {
         platform::ms_of(monotonic_ns) < self.status.lease_until_ms()
+    }
+
+    /// Whether no change of the users that this node lacks can have been answered when the caller read the
+    /// monotonic clock. The caller reads the users after this call.
+    pub fn knew_users_at(&self, monotonic_ns: u64) -> bool {
+        platform::ms_of(monotonic_ns) < self.status.users_known_until_ms.load(Ordering::Acquire)
     }
 
     /// Whether this node is a replica.
@@ -281,6 +288,19 @@ impl Handle {
     /// The text of the error reply. The functions below return the same.
     pub async fn propose(&self, change: Change) -> Result<Outcome, String> {
         self.send_request(Request::Core(Ask::Change(change))).await
+    }
+
+    /// Proposes a change of the users. `false`: another change came first, and this one is void.
+    pub async fn change_users(&self, change: UsersChange) -> Result<bool, String> {
+        match self.propose(Change::SetUsers(change)).await {
+            Err(why) if why == Refusal::UsersChanged.to_string() => Ok(false),
+            outcome => outcome.map(|_| true),
+        }
+    }
+
+    /// Returns when no node goes by older users than those of this version.
+    pub async fn await_users(&self, version: u64) -> Result<(), String> {
+        self.ask(Ask::AwaitUsers { version }).await
     }
 
     /// Begins to move slots of one shard to another master; they are served all the while.

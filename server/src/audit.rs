@@ -21,7 +21,9 @@ pub fn log_command(spec: &CommandSpec, arguments: Arguments<'_>, client: &Client
         if is_plain(word) { String::from_utf8_lossy(word).into_owned() } else { quoting::quoted(word) }
     };
     let words: Vec<String> = command_log::shorten(arguments).iter().map(shown).collect();
-    tracing::info!(client = %client.address, command = words.join(" "), "a command that changes this node");
+    let (user, name) =
+        (client.user.lock().clone(), String::from_utf8_lossy(&client.name.lock()).into_owned());
+    tracing::info!(client = %client.address, %user, name, command = words.join(" "), "a command that changes this node");
 }
 
 fn is_logged(spec: &CommandSpec, arguments: Arguments<'_>) -> bool {

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use holdfast_ids::DatabaseId;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::slots::{LockedSlots, Refusal};
 
@@ -19,6 +20,7 @@ use crate::function_libraries::ScriptFlags;
 use crate::node::Node;
 use crate::resp::{Arguments, ReplyWriter};
 use crate::session::Session;
+use crate::users::Subject;
 
 /// A command as a client or a script has called it.
 #[derive(Clone, Copy)]
@@ -52,6 +54,12 @@ impl<'c> Call<'c> {
     /// The number of its row, for statistics.
     pub fn row(&self) -> RowNumber {
         RowNumber::of(self.id, self.spec)
+    }
+
+    /// What a user's rights are checked for, if it runs in this database.
+    #[inline]
+    pub fn subject(&self, database: DatabaseId) -> Subject<'c> {
+        Subject { id: self.id, spec: self.spec, words: self.words, database }
     }
 
     /// The positions of its keys among its words.

@@ -38,6 +38,8 @@ pub struct ClientInfo {
     pub last_command_at_ms: AtomicU64,
     /// The name from CLIENT SETNAME; empty for none.
     pub name: Mutex<Vec<u8>>,
+    /// The name of its user.
+    pub user: Mutex<Arc<str>>,
     /// Name and version of the client's library (CLIENT SETINFO LIB-NAME and LIB-VER).
     pub library: Mutex<(Vec<u8>, Vec<u8>)>,
     /// The last command, as its row's number plus 1; 0 for none.
@@ -311,6 +313,7 @@ impl Clients {
             connected_at_ms: now_ms,
             last_command_at_ms: AtomicU64::new(now_ms),
             name: Mutex::default(),
+            user: Mutex::new(crate::users::DEFAULT.into()),
             library: Mutex::default(),
             last_command: AtomicUsize::new(0),
             database: AtomicU8::new(0),

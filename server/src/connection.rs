@@ -58,7 +58,7 @@ pub async fn serve(worker: Rc<Worker>, stream: ClientStream, client: ConnectedCl
     info.socket.get_or_init(|| output.observer());
     let outlet =
         Rc::new(Outlet { stream: output, info: info.clone(), output: RefCell::new(Output::default()) });
-    let session = Session::new(info.clone(), !worker.node.password_required());
+    let session = Session::new(info.clone(), worker.node.new_login());
     let parser = RequestParser::default();
     let unread = Unread::default();
     let mut connection = Connection { worker, input, outlet, session, parser, unread, input_is_over: false };
@@ -110,6 +110,7 @@ impl Connection {
             let count = match self.event().await? {
                 Event::Read(0) => break,
                 Event::Read(count) => count,
+                Event::Woken if !self.session.follow_users(&self.worker.node.users) => break,
                 Event::Woken => {
                     self.drain_below(OUTPUT_PAUSE_BYTES).await?;
                     if self.unread.is_empty() {
@@ -139,7 +140,7 @@ impl Connection {
     /// shared buffer, and must be run before this task waits for anything else.
     async fn event(&mut self) -> io::Result<Event> {
         let Self { worker, input, unread, session, .. } = self;
-        let most = if session.authenticated { usize::MAX } else { READ_BYTES };
+        let most = if session.login.is_authenticated { usize::MAX } else { READ_BYTES };
         poll_fn(|context| {
             let mut shared = worker.input.borrow_mut();
             let buffer = match unread.is_empty() {
@@ -245,7 +246,7 @@ impl Connection {
             return Ok(());
         }
         let client = self.session.info.address;
-        if !self.session.authenticated {
+        if !self.session.login.is_authenticated {
             if bytes <= UNAUTHENTICATED_QUERY_BYTES_MAX {
                 return Ok(());
             }
@@ -288,10 +289,13 @@ impl Connection {
     /// output first.
     fn take_some_mail(&mut self) -> bool {
         const MAIL_BYTES: usize = 64 << 10;
-        let mail = &self.session.info.mail;
-        if mail.bytes() == 0 || self.outlet.output.borrow().pending() > OUTPUT_PAUSE_BYTES {
+        if self.session.info.mail.bytes() == 0
+            || self.outlet.output.borrow().pending() > OUTPUT_PAUSE_BYTES
+            || !self.may_stay()
+        {
             return false;
         }
+        let mail = &self.session.info.mail;
         {
             let mut output = self.outlet.output.borrow_mut();
             self.worker.gate.lend_buffer(&mut output);
@@ -300,6 +304,18 @@ impl Connection {
         }
         self.submit();
         true
+    }
+
+    /// Ends a connection that listens or is blocked if a change of the users says so, or may have said so.
+    fn may_stay(&mut self) -> bool {
+        let node = &self.worker.node;
+        let knows_users =
+            node.cluster.as_ref().is_none_or(|cluster| cluster.knew_users_at(platform::monotonic_ns()));
+        let may_stay = knows_users && self.session.follow_users(&node.users);
+        if !may_stay {
+            self.session.info.kill();
+        }
+        may_stay
     }
 
     fn submit(&self) {
@@ -321,7 +337,7 @@ impl Connection {
 /// The most unsent output, in bytes, with which further commands of this client are run.
 fn output_max(session: &Session, config: &Config) -> usize {
     match config.client_output_buffer_limit.normal.hard_bytes {
-        _ if !session.authenticated => UNAUTHENTICATED_OUTPUT_PAUSE_BYTES,
+        _ if !session.login.is_authenticated => UNAUTHENTICATED_OUTPUT_PAUSE_BYTES,
         0 => OUTPUT_PAUSE_BYTES,
         limit => limit.min(OUTPUT_PAUSE_BYTES),
     }

@@ -17,6 +17,7 @@ use crate::client_memory;
 use crate::config::MaxmemoryPolicy;
 use crate::key_events::Recorder;
 use crate::node::Node;
+use crate::user_changes::FollowedUsers;
 use crate::{blocking, eviction, platform, route};
 
 /// Time between two searches for expired keys (Redis: 10 Hz).
@@ -32,13 +33,16 @@ const EXPIRY_BATCH: usize = 32;
 /// Fields of hashes deleted under one lock of their slot.
 const FIELD_BATCH: usize = 256;
 
-/// Deletes expired keys of all slots in turn, for a limited share of the time. Runs on a thread of its own.
+/// Deletes expired keys of all slots in turn, for a limited share of the time. Runs on a thread of its own,
+/// which also notices users that other nodes have changed.
 pub async fn expire_keys(node: Arc<Node>) {
     let mut scratch = Scratch::default();
     let mut next = 0;
     let mut due = Vec::new();
+    let mut followed = FollowedUsers::default();
     loop {
         platform::sleep_ms(EXPIRY_PERIOD_MS).await;
+        followed.follow(&node).await;
         if node.active_expiry() && node.store.slots().has_volatile() {
             let began_us = platform::monotonic_us();
             next = expire_for_a_while(&node, &mut scratch, next, &mut due);

@@ -11,6 +11,8 @@ pub mod glob;
 pub mod config;
 /// The table of commands, and what is common to all commands.
 pub mod command_table;
+/// Users and their rights (ACL).
+pub mod users;
 /// The databases that SELECT can choose.
 pub mod databases;
 /// What replication and the cluster take from the configuration.
@@ -36,6 +38,8 @@ pub mod clients;
 pub mod client_memory;
 /// Subscriptions, and the messages for subscribers.
 pub mod pubsub;
+/// A client as a line of CLIENT LIST.
+pub mod client_line;
 /// Messages that no client's request caused.
 pub mod key_event_queue;
 /// Messages about keys (`notify-keyspace-events`).
@@ -78,6 +82,10 @@ pub mod monitors;
 pub mod route;
 /// The node: state that all workers share.
 pub mod node;
+/// Checks that a client's user may run a command, or log in.
+pub mod permission;
+/// Stores changes of the users.
+pub mod user_changes;
 /// Clients that are blocked until there is something to take.
 pub mod blocking;
 /// The handlers of the commands.

@@ -62,7 +62,7 @@ fn admit_client(
         node.stats.rejected_connections.add(1);
         return Err("-ERR max number of clients reached\r\n");
     }
-    if config.protected_mode && config.requirepass.is_empty() && !address.ip().is_loopback() {
+    if config.protected_mode && !address.ip().is_loopback() && node.users.table().default_user().is_open() {
         node.stats.rejected_connections.add(1);
         return Err(PROTECTED);
     }

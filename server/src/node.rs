@@ -34,20 +34,32 @@ use crate::platform;
 use crate::pubsub::Channels;
 use crate::resp::Arguments;
 use crate::scripts::Scripts;
-use crate::session::Session;
+use crate::session::{Login, Session};
 use crate::shutdown::Shutdown;
 use crate::slot_costs::SlotCosts;
 use crate::slot_marks::SlotMarks;
 use crate::stats::Stats;
 use crate::tracking::Tracking;
+use crate::users::Users;
+use crate::users::denials::Denials;
 
 /// Parts of the node that its bus uses, too. They exist before the node does.
-#[derive(Default)]
 pub struct BusParts {
     /// Holds commands back: CLIENT PAUSE and handovers.
     pub pause: Arc<Pause>,
     /// Subscriptions to channels.
     pub channels: Arc<Channels>,
+    /// The users.
+    pub users: Arc<Users>,
+}
+
+impl BusParts {
+    /// The parts at a start. Users in the log count in a cluster, too, until its registry has any: a lone
+    /// node may have become a cluster's first.
+    pub fn new(users: Arc<Users>, store: &Store) -> Self {
+        users.follow_log(store.slots());
+        Self { pause: Arc::default(), channels: Arc::default(), users }
+    }
 }
 
 /// State that all workers share.
@@ -64,6 +76,10 @@ pub struct Node {
     pub databases: Databases,
     /// The connected clients.
     pub clients: Clients,
+    /// The users.
+    pub users: Arc<Users>,
+    /// What was refused to users (ACL LOG).
+    pub denials: Denials,
     /// Counters.
     pub stats: Stats,
     /// Commands that took long, or were large (SLOWLOG, COMMANDLOG).
@@ -126,7 +142,7 @@ impl Node {
         config: SharedConfig,
         cluster: Option<holdfast_replication::Handle>,
         standalone: Option<holdfast_replication::Standalone>,
-        BusParts { pause, channels }: BusParts,
+        BusParts { pause, channels, users }: BusParts,
         worker_count: usize,
         checkpoint_wanted: mpsc::UnboundedSender<&'static str>,
     ) -> Arc<Self> {
@@ -144,6 +160,8 @@ impl Node {
             cluster,
             standalone,
             clients: Clients::default(),
+            users,
+            denials: Denials::default(),
             stats: Stats::default(),
             latency: Latency::default(),
             scripts: Scripts::default(),
@@ -184,17 +202,21 @@ impl Node {
         node
     }
 
-    /// Whether clients must show a password.
-    pub fn password_required(&self) -> bool {
-        !self.config.snapshot().requirepass.is_empty()
+    /// Whether no newer users can be on their way to this node than it has after this call. A node that has
+    /// just started, or is about to join a cluster, does not know that.
+    pub fn is_sure_of_users(&self) -> bool {
+        let Some(cluster) = &self.cluster else {
+            return !self.is_replica() || self.users.table().stored_since > 0;
+        };
+        let view = cluster.view();
+        view.cluster_is_up()
+            && view.figures.slots_assigned > 0
+            && cluster.knew_users_at(platform::monotonic_ns())
     }
 
-    /// Whether this is the node's password, compared in constant time. Any password is right where none is
-    /// set.
-    pub fn password_is(&self, password: &[u8]) -> bool {
-        let config = self.config.snapshot();
-        config.requirepass.is_empty()
-            || subtle::ConstantTimeEq::ct_eq(config.requirepass.as_bytes(), password).into()
+    /// The login of a client that has just connected.
+    pub fn new_login(&self) -> Login {
+        Login::of_new_client(&self.users, self.is_sure_of_users())
     }
 
     /// The position of the log that a reply waits for.

@@ -3,11 +3,15 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io;
+use std::path::Path;
 
 use crate::command_table::keys::migrate_password_words;
 use crate::config::{Line, is_secret, secret_lines};
 use crate::platform;
 use crate::resp::{Arguments, quoting};
+
+/// Under this name the program is `holdfast server`. Units and scripts call it so, by a link.
+pub const SERVER_NAME: &str = "holdfast-server";
 
 /// What is shown in place of a password, as Redis does.
 pub const REDACTED: &[u8] = b"(redacted)";
@@ -27,6 +31,9 @@ pub fn password_positions(arguments: Arguments<'_>) -> Vec<usize> {
     };
     if is(0, "auth") {
         (1..arguments.len()).collect()
+    } else if is(0, "acl") && is(1, "setuser") {
+        // Any rule may be a password whose `>` was forgotten.
+        (2..arguments.len()).collect()
     } else if is(0, "hello") {
         // Options begin after the version, which may be missing. AUTH takes two words, SETNAME one.
         let mut index = if is(1, "auth") { 1 } else { 2 };
@@ -63,7 +70,7 @@ pub fn password_positions(arguments: Arguments<'_>) -> Vec<usize> {
 pub fn hide_from_process_list() {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
-    let (rest, secrets) = split(arguments);
+    let (rest, secrets) = split(arguments, Path::new(&name).ends_with(SERVER_NAME));
     if secrets.is_empty() {
         return;
     }
@@ -73,15 +80,19 @@ pub fn hide_from_process_list() {
 }
 
 /// Separates the options that hold passwords. Returns the other arguments, and these options as lines of
-/// redis.conf.
-fn split(arguments: impl IntoIterator<Item = OsString>) -> (Vec<OsString>, Vec<String>) {
+/// redis.conf. Options are a node's after `server` and after `--`; before that `--user` is a tool's.
+fn split(
+    arguments: impl IntoIterator<Item = OsString>,
+    mut are_of_node: bool,
+) -> (Vec<OsString>, Vec<String>) {
     let mut rest = Vec::new();
     let mut secrets: Vec<String> = Vec::new();
     let mut is_in_secret = false;
     for word in arguments {
         let text = word.to_str();
+        are_of_node |= text == Some("--") || text == Some("server") && rest.is_empty();
         if let Some(name) = text.and_then(|text| text.strip_prefix("--")) {
-            is_in_secret = is_secret(name);
+            is_in_secret = are_of_node && is_secret(name);
             if is_in_secret {
                 secrets.push(name.to_owned());
                 continue;
@@ -147,7 +158,7 @@ mod tests {
         let words =
             "server --port 7000 --requirepass a\"b c --cluster-secret s --dir requirepass --masterauth";
         let words = words.split(' ').map(OsString::from).collect::<Vec<_>>();
-        let (rest, secrets) = split(words);
+        let (rest, secrets) = split(words, false);
         assert_eq!(rest.join(OsStr::new(" ")), "server --port 7000 --dir requirepass");
         let read = lines(&joined("masteruser u".into(), &secrets)).unwrap();
         let read: Vec<&[String]> = read.iter().map(|line| &line.words[..]).collect();

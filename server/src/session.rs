@@ -1,6 +1,9 @@
 //! One client's state: its name, its protocol, its transaction. It belongs to the client's connection task.
 //! Other tasks see the part in [`crate::clients::ClientInfo`].
 
+/// Which user a client is.
+mod login;
+
 use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,6 +13,7 @@ use holdfast_ids::{DatabaseId, Lsn};
 use holdfast_storage::slots::Slots;
 use holdfast_storage::slots::WatchFlag;
 
+pub use self::login::Login;
 use crate::clients::{ClientInfo, memory_of_name};
 use crate::command_table::errors::CommandResult;
 use crate::command_table::{CommandError, CommandId};
@@ -64,6 +68,8 @@ pub struct Transaction {
     pub queued_bytes: usize,
     /// A command was refused while queueing: EXEC answers EXECABORT, and nothing more is queued.
     pub failed: bool,
+    /// The database that the last queued SELECT names, if the client's rights are checked.
+    pub selected: Option<DatabaseId>,
 }
 
 impl QueuedCommand {
@@ -163,8 +169,8 @@ pub struct Session {
     pub info: Arc<ClientInfo>,
     /// RESP2 or RESP3.
     pub protocol: Protocol,
-    /// Whether the client has shown the password, or none is asked.
-    pub authenticated: bool,
+    /// Its user.
+    pub login: Login,
     /// READONLY: the client accepts replica reads.
     pub readonly: bool,
     /// Which replies the client wants (CLIENT REPLY).
@@ -204,11 +210,11 @@ pub struct Session {
 
 impl Session {
     /// A client that has just connected.
-    pub fn new(info: Arc<ClientInfo>, authenticated: bool) -> Self {
+    pub fn new(info: Arc<ClientInfo>, login: Login) -> Self {
         Self {
             info,
             protocol: Protocol::Resp2,
-            authenticated,
+            login,
             readonly: false,
             reply_mode: ReplyMode::On,
             transaction: None,
@@ -231,9 +237,10 @@ impl Session {
 
     /// RESET: everything is as for a client that has just connected. What other parts of the node know of the
     /// client (its watches, subscriptions, cache) must have ended before.
-    pub fn reset(&mut self, authenticated: bool) {
+    pub fn reset(&mut self, login: Login) {
         let shown_lsn = self.shown_lsn;
-        *self = Self { shown_lsn, ..Self::new(self.info.clone(), authenticated) };
+        *self = Self { shown_lsn, ..Self::new(self.info.clone(), self.login.clone()) };
+        self.set_login(login);
         self.info.reset();
         self.share_transaction_size();
     }

@@ -13,6 +13,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver};
 
 use crate::config::{Invocation, SharedConfig};
 use crate::node::{BusParts, Node};
+use crate::users::Users;
 use crate::worker::Accepted;
 use crate::{housekeeping, listener, platform, start, worker_loop};
 
@@ -52,7 +53,7 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
         "data loaded"
     );
     let listeners = listener::bind(&snapshot.bind, snapshot.port, 0, "port")?;
-    let parts = BusParts::default();
+    let parts = BusParts::new(Users::of_files(&config)?, &store);
     let (sender, accepted) = mpsc::unbounded_channel();
     let bus = start::bus_config(&snapshot)?;
     let callbacks = start::server_callbacks(&parts, &config, vec![sender.clone()]);

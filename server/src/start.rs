@@ -22,6 +22,7 @@ use crate::pause::Pause;
 use crate::shutdown::ShutdownRequest;
 use crate::systemd::Watchdog;
 use crate::tls::Tls;
+use crate::users::Users;
 use crate::worker::Accepted;
 use crate::{
     bus_address, bus_settings, file_limit, graceful_stop, housekeeping, huge_pages, listener, logging,
@@ -73,6 +74,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     };
     let config = SharedConfig::load(source.as_ref(), &options).map_err(|error| error.to_string())?;
     let snapshot = config.snapshot().clone();
+    let users = Users::of_files(&config)?;
     logging::start(&snapshot)?;
     for line in config.not_needed() {
         tracing::info!("{line}");
@@ -107,7 +109,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
         "data loaded"
     );
     let pidfile = write_pidfile(&snapshot)?;
-    let result = serve(store, config, &snapshot);
+    let result = serve(store, config, users, &snapshot);
     if let Some(path) = pidfile
         && let Err(error) = std::fs::remove_file(&path)
     {
@@ -198,7 +200,12 @@ fn write_pidfile(config: &Config) -> Result<Option<String>, String> {
 }
 
 /// Serves until the node is asked to stop.
-fn serve(store: Arc<Store>, config: SharedConfig, snapshot: &Config) -> Result<(), String> {
+fn serve(
+    store: Arc<Store>,
+    config: SharedConfig,
+    users: Arc<Users>,
+    snapshot: &Config,
+) -> Result<(), String> {
     let workers = worker_count(snapshot);
     let tls = Tls::of(snapshot)?;
     let backlog = snapshot.tcp_backlog.min(i32::MAX as u64) as i32;
@@ -212,7 +219,7 @@ fn serve(store: Arc<Store>, config: SharedConfig, snapshot: &Config) -> Result<(
         listeners.extend(with_tls.into_iter().map(|listener| (listener, Some(tls.clone()))));
     }
     platform::set_source_address(bus_settings::source_address(snapshot));
-    let parts = BusParts::default();
+    let parts = BusParts::new(users, &store);
     let (senders, receivers): (Vec<_>, Vec<_>) = (0..workers).map(|_| mpsc::unbounded_channel()).unzip();
     let (mut cluster, mut standalone) = (None, None);
     if snapshot.cluster_enabled {
@@ -335,7 +342,7 @@ pub(crate) fn server_callbacks(
     config: &SharedConfig,
     workers: Vec<UnboundedSender<Accepted>>,
 ) -> ServerCallbacks {
-    let (channels, config) = (parts.channels.clone(), config.shared());
+    let (channels, users, config) = (parts.channels.clone(), parts.users.clone(), config.shared());
     ServerCallbacks {
         hold_writes: hold_writes(&parts.pause),
         deliver: Arc::new(move |published| {
@@ -343,6 +350,12 @@ pub(crate) fn server_callbacks(
             channels.deliver(&[&published], hard_bytes);
         }),
         accept_server: Arc::new(listener::accept_nodes(workers)),
+        follow_users: Arc::new(move |stored| {
+            // A node that has left its cluster keeps the users, rather than letting everybody in.
+            if stored.version > 0 {
+                users.follow(&stored.rules);
+            }
+        }),
     }
 }
 

@@ -205,6 +205,14 @@ pub struct Stats {
     pub output_limit_disconnections: Counter,
     /// Wrong passwords.
     pub wrong_passwords: Counter,
+    /// Commands that their user may not run.
+    pub denied_commands: Counter,
+    /// Commands with a key that their user may not use.
+    pub denied_keys: Counter,
+    /// Commands with a channel that their user may not use.
+    pub denied_channels: Counter,
+    /// Commands for a database that their user may not use.
+    pub denied_databases: Counter,
     /// Time of all searches for expired keys, microseconds.
     pub expiry_us: Counter,
     /// Searches for expired keys that used up their time.
@@ -292,6 +300,10 @@ impl Stats {
             &self.input_limit_disconnections,
             &self.output_limit_disconnections,
             &self.wrong_passwords,
+            &self.denied_commands,
+            &self.denied_keys,
+            &self.denied_channels,
+            &self.denied_databases,
             &self.expiry_us,
             &self.expiry_time_outs,
             &self.over_memory_total_ms,

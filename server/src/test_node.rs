@@ -19,6 +19,7 @@ use crate::node::{BusParts, Node};
 use crate::reply_gate::Output;
 use crate::request::{Outcome, RunScratch, run_request};
 use crate::session::Session;
+use crate::users::Users;
 use crate::{platform, start};
 
 /// How long a test waits for what must happen.
@@ -63,7 +64,7 @@ impl TestNode {
         let snapshot = config.snapshot().clone();
         let (store, _) =
             Store::open(Path::new(&snapshot.dir), start::store_config(&snapshot)).expect("empty data");
-        let parts = BusParts::default();
+        let parts = BusParts::new(Users::of_files(&config).expect("valid users"), &store);
         let (mut cluster, mut standalone) = (None, None);
         if snapshot.cluster_enabled {
             let bus = start::bus_config(&snapshot).expect("a port for the bus");
@@ -131,7 +132,7 @@ impl TestNode {
         let address = (Ipv4Addr::LOCALHOST, 1).into();
         let info = self.node.clients.connect(address, address, platform::wall_clock_ms());
         TestClient {
-            session: Session::new(info, true),
+            session: Session::new(info, self.node.new_login()),
             scratch: RunScratch::new(&self.node),
             output: Output::default(),
             node: self.node.clone(),
@@ -154,6 +155,11 @@ impl TestClient {
     /// Runs a request, given as words between spaces, as far as it runs at once.
     pub fn request(&mut self, command: &str) -> Outcome {
         self.scratch.begin_turn();
+        if !self.scratch.follow_users(&self.node, &mut self.session) {
+            self.output = Output::default();
+            self.output.bytes.extend_from_slice(b"+(disconnected)\r\n");
+            return Outcome::Close;
+        }
         self.request_in_same_turn(command)
     }
 

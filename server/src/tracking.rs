@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use crate::clients::{ClientInfo, memory_of_name};
 use crate::pubsub::send_to_clients;
 use crate::resp::{Protocol, ReplyWriter};
+use crate::users::Users;
 
 use read_keys::{ReadKeys, Readers};
 
@@ -63,6 +64,8 @@ pub struct Tracker {
     pub redirect: Option<Arc<ClientInfo>>,
     /// For [`TrackingMode::Broadcast`]: ascending, and none begins with another one. Empty: all keys.
     pub prefixes: Vec<Box<[u8]>>,
+    /// The node's users. By its prefixes a client learns only of keys that its user may read.
+    pub users: Arc<Users>,
 }
 
 impl Tracker {
@@ -244,7 +247,17 @@ impl Tracking {
         }
         for tracker in state.broadcasts.iter().filter_map(|id| state.trackers.get(id)) {
             let is_own = |actor: u64| tracker.no_loop && tracker.client.id == actor;
-            let others = changed.iter().filter(|(_, actor)| !is_own(*actor));
+            let Some(user) = tracker.users.table().get(tracker.client.user.lock().as_bytes()).cloned() else {
+                continue;
+            };
+            if changed
+                .iter()
+                .any(|(key, _)| user.may_read_in_some_databases(key) && tracker.prefix_of(key).is_some())
+            {
+                // It may have cached the key, and must not learn the name.
+                self.notify(tracker, None);
+            }
+            let others = changed.iter().filter(|(key, actor)| !is_own(*actor) && user.may_read(key));
             let mut meant: Vec<(&[u8], &[u8])> =
                 others.filter_map(|(key, _)| Some((tracker.prefix_of(key)?, &**key))).collect();
             meant.sort_unstable();

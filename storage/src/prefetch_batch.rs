@@ -55,6 +55,13 @@ impl PrefetchBatch {
         self.add_in(SlotId::of_key(key), key);
     }
 
+    /// Adds more keys of one request, at most [`BATCH_MAX`]. Then it prefetches the batch.
+    #[inline(never)]
+    pub fn add_all<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>, slots: &Slots) {
+        keys.take(BATCH_MAX).for_each(|key| self.add(key));
+        self.fetch(slots);
+    }
+
     fn add_in(&mut self, slot: SlotId, key: &[u8]) {
         self.keys.push((slot, hash_of(key)));
     }

@@ -57,12 +57,13 @@ proc unusable_word {code} {
 ROUNDS = 60
 # A test without output for this long counts as hanging.
 PATIENCE_S = 150
-# Replaces redis-server where the suite looks for it. The suite waits for the line with the process id.
+# Replaces redis-server where the suite looks for it. The suite waits for the line with the process id, and expects
+# that each start has the users of its files.
 STAND_IN = """#!/bin/sh
 file=$1; shift
 sed -i '/^unixsocket/d' "$file"
 echo " PID: $$"
-exec '{binary}' server "$file" --io-threads 1 "$@"
+exec '{binary}' server "$file" --io-threads 1 --users-from-file yes "$@"
 """
 
 

@@ -158,3 +158,32 @@ fn invalid_tls_directives_are_refused_with_the_reason() {
         with(&["--tls-auth-clients", "no", "--tls-cert-file", "missing"]).contains("cannot read missing")
     );
 }
+
+#[test]
+fn holdfast_import_reads_and_writes_under_tls_as_named_users() {
+    let users = ["--requirepass", "not known", "--user", "mover", "on", ">secret", "~*", "+@all"];
+    let (from, to) = (start_tls_node(&users), start_tls_node(&users));
+    let logged_in = |tls_node: &TlsNode| {
+        let mut client = tls_node.node.client();
+        assert!(client.call(&["AUTH", "mover", "secret"]).is_ok());
+        client
+    };
+    assert!(logged_in(&from).call(&["SET", "k", "v"]).is_ok());
+    let mut command = Command::new(BINARY);
+    command.args([
+        "import",
+        "--from",
+        &format!("127.0.0.1:{}", from.tls_port),
+        "--to",
+        &format!("127.0.0.1:{}", to.tls_port),
+    ]);
+    for (prefix, tls_node) in [("--from-", &from), ("--", &to)] {
+        command.args([format!("{prefix}user=mover"), format!("{prefix}password=secret")]);
+        for (option, file) in [("cacert", "ca.crt"), ("cert", "client.crt"), ("key", "client.key")] {
+            command.arg(format!("{prefix}{option}")).arg(tls_node.path(file));
+        }
+    }
+    let output = command.output().expect("holdfast runs");
+    assert!(output.status.success(), "{}", text_of(&output));
+    assert_eq!(logged_in(&to).call(&["GET", "k"]).text(), "v");
+}

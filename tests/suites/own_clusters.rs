@@ -11,3 +11,4 @@ mod half_dead_machines;
 mod locks;
 mod pairs_of_failures;
 mod unclean_failover;
+mod users;

@@ -13,10 +13,12 @@ mod partitioned;
 mod copy;
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 
+use crate::login::Login;
 use crate::nodes::{NodeClient, parse_address};
 use crate::print::{counted, print_line};
 use connections::{Source, Target, longest_argument};
@@ -32,18 +34,52 @@ pub struct ImportArguments {
     /// Target of the keys: any node of a cluster, or a lone node
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     to: String,
-    /// Password of the source; better given in HOLDFAST_FROM_PASSWORD
-    #[arg(long, env = "HOLDFAST_FROM_PASSWORD", hide_env_values = true)]
-    from_password: Option<String>,
-    /// Password of the target; better given in HOLDFAST_PASSWORD
-    #[arg(long, short = 'a', env = "HOLDFAST_PASSWORD", hide_env_values = true)]
-    password: Option<String>,
+    #[command(flatten)]
+    from_login: SourceLogin,
+    #[command(flatten)]
+    login: Login,
     /// Copy only keys that match this pattern, as SCAN's MATCH
     #[arg(long, default_value = "*")]
     pattern: String,
     /// Replace keys that the target has already; without this option they stay as they are
     #[arg(long)]
     replace: bool,
+}
+
+/// As [`Login`], which is for the target.
+#[derive(Args, Clone)]
+struct SourceLogin {
+    /// Name of the user at the source; --user and the other options of Login are for the target
+    #[arg(long, env = "HOLDFAST_FROM_USER")]
+    from_user: Option<String>,
+    /// Password of the source; better given in HOLDFAST_FROM_PASSWORD
+    #[arg(long, env = "HOLDFAST_FROM_PASSWORD", hide_env_values = true)]
+    from_password: Option<String>,
+    /// As --tls, for the source
+    #[arg(long)]
+    from_tls: bool,
+    /// As --cacert, for the source
+    #[arg(long, value_name = "FILE")]
+    from_cacert: Option<PathBuf>,
+    /// As --cert, for the source
+    #[arg(long, value_name = "FILE", requires = "from_key")]
+    from_cert: Option<PathBuf>,
+    /// As --key, for the source
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    from_key: Option<PathBuf>,
+}
+
+impl From<SourceLogin> for Login {
+    fn from(source: SourceLogin) -> Self {
+        Self {
+            user: source.from_user,
+            password: source.from_password,
+            tls: source.from_tls,
+            cacert: source.from_cacert,
+            cert: source.from_cert,
+            key: source.from_key,
+        }
+    }
 }
 
 /// Copies the keys of all databases, and prints how many were copied and how many were not. Of partitioned
@@ -55,20 +91,20 @@ pub struct ImportArguments {
 /// were copied before the error stay in the target.
 pub fn import(arguments: &ImportArguments) -> Result<()> {
     let ImportArguments { from, to, .. } = arguments;
-    let (sources, is_from_cluster) = masters(from, arguments.from_password.as_deref())?;
-    let (targets, is_to_cluster) = masters(to, arguments.password.as_deref())?;
-    let from_processes = processes(&sources, arguments.from_password.as_deref())?;
-    let to_processes = processes(&targets, arguments.password.as_deref())?;
+    let from_login = Login::from(arguments.from_login.clone());
+    let (sources, is_from_cluster) = masters(from, &from_login)?;
+    let (targets, is_to_cluster) = masters(to, &arguments.login)?;
+    let from_processes = processes(&sources, &from_login)?;
+    let to_processes = processes(&targets, &arguments.login)?;
     ensure!(
         from_processes.is_disjoint(&to_processes),
         "{from} and {to} are the same node or cluster: nothing was changed"
     );
-    let longest = longest_argument(&targets, arguments.password.as_deref());
+    let longest = longest_argument(&targets, &arguments.login);
     let (mut counts, mut parts) = (Counts::default(), Outcome::default());
-    let mut target = Target::new(to, arguments.password.as_deref(), targets);
+    let mut target = Target::new(to, &arguments.login, targets);
     for (host, port) in sources {
-        let password = arguments.from_password.as_deref();
-        let mut source = Source::connect(&host, port, password, !is_from_cluster)?;
+        let mut source = Source::connect(&host, port, &from_login, !is_from_cluster)?;
         for database in source.databases()? {
             let target = target.database(database)?;
             source.select(database)?;
@@ -118,9 +154,9 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
 
 /// The addresses of all nodes that have keys: the lone node itself, or the masters of its cluster. Also
 /// returns whether it is a cluster.
-fn masters(address: &str, password: Option<&str>) -> Result<(Vec<(String, u16)>, bool)> {
+fn masters(address: &str, login: &Login) -> Result<(Vec<(String, u16)>, bool)> {
     let (host, port) = parse_address(address)?;
-    let mut node = NodeClient::connect(&host, port, password)?;
+    let mut node = NodeClient::connect(&host, port, login)?;
     if !node.is_in_cluster_mode()? {
         return Ok((vec![(host, port)], false));
     }
@@ -129,9 +165,9 @@ fn masters(address: &str, password: Option<&str>) -> Result<(Vec<(String, u16)>,
 }
 
 /// The `run_id` of each node's process. They tell whether two addresses are the same node.
-fn processes(nodes: &[(String, u16)], password: Option<&str>) -> Result<BTreeSet<String>> {
+fn processes(nodes: &[(String, u16)], login: &Login) -> Result<BTreeSet<String>> {
     let id = |(host, port): &(String, u16)| {
-        let info = NodeClient::connect(host, *port, password)?.fields(&["INFO", "server"])?;
+        let info = NodeClient::connect(host, *port, login)?.fields(&["INFO", "server"])?;
         info.get("run_id").cloned().with_context(|| format!("{host}:{port} reports no run_id"))
     };
     nodes.iter().map(id).collect()

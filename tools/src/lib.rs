@@ -3,6 +3,8 @@
 //! logs (`salvage`). It is a library, so that the tests run the same entry point. Modules in layer order,
 //! lowest first.
 
+/// As whom a command talks to nodes, and whether under TLS.
+pub mod login;
 /// Connections to nodes over their data ports.
 pub mod nodes;
 /// Text for terminals: tables, colours, values as redis-cli prints them.
@@ -62,14 +64,11 @@ enum Verb {
     },
 }
 
-/// Under this name the program is `holdfast server`. Units and scripts call it so, by a link.
-const SERVER_NAME: &str = "holdfast-server";
-
 /// Entry point of the `holdfast` command.
 pub fn main() -> ExitCode {
     holdfast_server::secrets::hide_from_process_list();
     let mut words = std::env::args_os();
-    if words.next().is_some_and(|name| Path::new(&name).ends_with(SERVER_NAME)) {
+    if words.next().is_some_and(|name| Path::new(&name).ends_with(holdfast_server::secrets::SERVER_NAME)) {
         return holdfast_server::main(words.collect());
     }
     let done = match Arguments::parse().verb {

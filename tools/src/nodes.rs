@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use holdfast_server::secrets;
-use redis::{IntoConnectionInfo as _, RedisConnectionInfo};
+
+use crate::login::Login;
 
 /// How long a node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,28 +40,23 @@ impl NodeClient {
     ///
     /// # Errors
     /// When the node does not answer, or the password is wrong. Without a password no command is sent yet.
-    pub fn connect(host: &str, port: u16, password: Option<&str>) -> Result<Self> {
-        Self::connect_within(ANSWER_TIMEOUT, host, port, password)
+    pub fn connect(host: &str, port: u16, login: &Login) -> Result<Self> {
+        Self::connect_within(ANSWER_TIMEOUT, host, port, login)
     }
 
     /// Connects within this time. Each answer may take as long, too.
     ///
     /// # Errors
     /// As [`Self::connect`].
-    pub fn connect_within(timeout: Duration, host: &str, port: u16, password: Option<&str>) -> Result<Self> {
+    pub fn connect_within(timeout: Duration, host: &str, port: u16, login: &Login) -> Result<Self> {
         let address = address_text(host, port);
-        let wanted = (host, port).into_connection_info().context("the address is not valid")?;
-        // The client library's first command is left out: with a node that hangs it would take the whole time
-        // limit, and the first question would take it again.
-        let silent = RedisConnectionInfo::default().set_skip_set_lib_name();
-        let client =
-            redis::Client::open(wanted.set_redis_settings(silent)).context("the address is not valid")?;
+        let client = login.client(&address)?;
         let connection = client.get_connection_with_timeout(timeout).map_err(|error| {
             anyhow!("{address} does not answer ({error}); check the address, and whether the node runs")
         })?;
         connection.set_read_timeout(Some(timeout))?;
         let mut client = Self { connection, host: host.to_owned(), address };
-        match password.map(|password| client.call::<()>(&["AUTH", password])) {
+        match login.auth_command().map(|words| client.call::<()>(&words)) {
             // While a first password is being set, some nodes have none yet.
             Some(Err(error)) if !error.to_string().contains("without any password configured") => Err(error),
             _ => Ok(client),
@@ -94,8 +90,9 @@ impl NodeClient {
             let what = format!("{} to {} failed", to_text(words), self.address);
             match error.code() {
                 Some("NOAUTH") => {
-                    anyhow!("{what}: NOAUTH: give the password with --password or HOLDFAST_PASSWORD")
+                    anyhow!("{what}: NOAUTH: give the password with --password or HOLDFAST_PASSWORD, and perhaps --user")
                 }
+                Some("NOPERM") => anyhow!("{what}: NOPERM {}", error.detail().unwrap_or_default()),
                 _ if error.is_timeout() => anyhow!("{what}: the node does not answer; try another node"),
                 _ => anyhow!("{what}: {error}"),
             }
@@ -253,7 +250,7 @@ mod tests {
             let Ok(listener) = std::net::TcpListener::bind((host, 0)) else { continue };
             let port = listener.local_addr().unwrap().port();
             answering(listener, "07c3 :7000@17000 myself,master - 0 0 4 connected 0-16383");
-            let nodes = NodeClient::connect(host, port, None).unwrap().cluster_nodes().unwrap();
+            let nodes = NodeClient::connect(host, port, &Login::default()).unwrap().cluster_nodes().unwrap();
             assert_eq!((nodes[0].host.as_str(), nodes[0].port), (host, 7000));
         }
     }

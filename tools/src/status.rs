@@ -18,6 +18,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 
+use crate::login::Login;
 use crate::print::{Colour, Painter, human_bytes, print_line, table};
 pub(crate) use health::ClusterState;
 pub(crate) use placement::master_for;
@@ -35,9 +36,8 @@ pub struct StatusArguments {
     /// Data port of that node
     #[arg(long, short, default_value_t = 7000)]
     port: u16,
-    /// Password (requirepass); better given in HOLDFAST_PASSWORD
-    #[arg(long, short = 'a', env = "HOLDFAST_PASSWORD", hide_env_values = true)]
-    password: Option<String>,
+    #[command(flatten)]
+    login: Login,
     /// Show also IDs, epochs, log positions, voters, and what writes wait for
     #[arg(long, short)]
     wide: bool,
@@ -70,7 +70,7 @@ pub fn status(arguments: &StatusArguments) -> Result<ExitCode> {
 }
 
 fn show(arguments: &StatusArguments) -> Result<ExitCode> {
-    let cluster = ClusterState::ask(&arguments.host, arguments.port, arguments.password.as_deref())?;
+    let cluster = ClusterState::ask(&arguments.host, arguments.port, &arguments.login)?;
     if arguments.json {
         print_line(serde_json::to_string(&cluster)?);
     } else {

@@ -35,6 +35,11 @@ pub enum Ask {
     LeaveInSyncSet,
     /// This node is about to stop: have another one vote in its place, if one can.
     PassVoteOn,
+    /// Answer when no node goes by older users any more.
+    AwaitUsers {
+        /// The version of the users that the metadata group has committed.
+        version: u64,
+    },
 }
 
 /// The kinds of CLUSTER FAILOVER.
@@ -114,6 +119,8 @@ pub enum AskError {
         /// The other voters that do not answer.
         silent: Vec<NodeId>,
     },
+    /// This node cannot tell whether all others have the new users.
+    UsersNotConfirmed,
     /// The driver could not carry out an order, for this reason.
     Failed(String),
 }
@@ -165,6 +172,9 @@ impl fmt::Display for AskError {
                 )?;
                 others.iter().try_for_each(|voter| write!(f, ", {voter}"))
             }
+            Self::UsersNotConfirmed => f.write_str(
+                "CLUSTERDOWN The users are changed, but most voters do not answer this node: some nodes may still go by the old rules",
+            ),
             Self::Failed(why) => write!(f, "ERR {why}"),
         }
     }

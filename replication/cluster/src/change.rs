@@ -11,6 +11,7 @@ use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotId, SlotR
 
 use crate::durations::Durations;
 use crate::in_sync::WriteAck;
+use crate::stored_users::UsersChange;
 
 /// How clients and other nodes reach a node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
@@ -311,6 +312,8 @@ pub enum Change {
         /// The number of the new rules.
         rules: u32,
     },
+    /// ACL SETUSER, DELUSER and LOAD.
+    SetUsers(UsersChange),
 }
 
 /// The outcome of a committed change.
@@ -406,6 +409,8 @@ pub enum Refusal {
     BadVoters,
     /// The standbys have changed since the proposer read them, a new one is not a member.
     StandbysChanged,
+    /// The users have changed since the proposer read them.
+    UsersChanged,
     /// CLUSTER SET-CONFIG-EPOCH on a node that knows other nodes.
     ConfigEpochNotAlone,
     /// CLUSTER SET-CONFIG-EPOCH a second time.
@@ -492,6 +497,7 @@ impl fmt::Display for Refusal {
             Self::VotersChanged => f.write_str("The set of voters has moved on"),
             Self::BadVoters => f.write_str("Voters must be an odd number of members"),
             Self::StandbysChanged => f.write_str("The standbys of the metadata group or the members have moved on"),
+            Self::UsersChanged => f.write_str("Other clients are changing the users; try again"),
             Self::ConfigEpochNotAlone => f.write_str(
                 "The user can assign a config epoch only when the node does not know any other node.",
             ),

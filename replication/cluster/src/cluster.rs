@@ -26,6 +26,7 @@ use crate::registry::Registry;
 use crate::replica_migration::ReplicaMigration;
 use crate::slot_balance::SlotBalance;
 use crate::under_way::{ClosedSlots, Departure, InSyncSet, Membership};
+use crate::users_lease::{UsersLease, UsersWait};
 use crate::view::{DownReason, Liveness, Routes, View};
 
 mod addresses;
@@ -34,6 +35,7 @@ mod departures;
 mod in_sync_set;
 mod membership;
 mod on_ask;
+mod users;
 mod leader_duties;
 mod older_directories;
 mod on_registry;
@@ -79,6 +81,8 @@ pub struct Cluster {
     rng: Random,
     gossip: Gossip,
     lease: Lease,
+    users_lease: UsersLease,
+    users_waits: Vec<UsersWait>,
     joining: Joining,
     replica_side: ReplicaSide,
     master_side: MasterSide,
@@ -165,6 +169,8 @@ impl Cluster {
             rng,
             gossip: Gossip::default(),
             lease: Lease::default(),
+            users_lease: UsersLease::default(),
+            users_waits: Vec::new(),
             joining: Joining::default(),
             replica_side: ReplicaSide::default(),
             master_side: MasterSide::default(),
@@ -205,6 +211,7 @@ impl Cluster {
         let mut out = Outputs { wake_at_ms: now_ms + TICK_MS, ..Outputs::default() };
         if self.started_ms.is_none() {
             (self.started_ms, self.starting_since_ms) = (Some(now_ms), Some(now_ms));
+            self.users_lease = UsersLease::new(&detector(&self.registry, self, now_ms));
         }
         match input {
             Input::Tick => self.on_tick(now_ms, &mut out),
@@ -275,6 +282,7 @@ impl Cluster {
         self.step_handovers(now_ms, &mut out);
         self.answer_meets(&mut out);
         self.reopen_slots(&mut out);
+        self.step_users(now_ms, &mut out);
         out.lease_until_ms = self.lease_until_ms(now_ms);
         out.is_cut_off = self.is_cut_off(now_ms);
         if self.is_copy {
@@ -489,6 +497,8 @@ impl Cluster {
             ping_token: self.token_base.wrapping_add(now_ms),
             grants: None,
             remembers: None,
+            users_version: self.registry.users.version,
+            confirms_users: None,
         }
     }
 
@@ -507,6 +517,8 @@ impl Cluster {
         // A registry with this start is newer than any that an earlier start had. So this voter knows every
         // election that the earlier start knew.
         let may_vote = self.registry.voters.contains(&self.me) && self.start_is_recorded();
+        header.confirms_users =
+            Some(asking.ping_token).filter(|_| may_vote && self.users_lease.may_confirm(asking));
         if may_vote && lease::may_grant(&self.registry, asking) {
             header.grants = Some(asking.ping_token);
             if let Some(peer) = self.table.get_mut(node) {
@@ -517,13 +529,14 @@ impl Cluster {
         out.send.push(Send { to: Destination::Node(node), message: Message { header, body } });
     }
 
-    /// Records that `voter` grants this node a lease, which counts from when the ping with this token was
-    /// sent.
-    fn on_grant(&mut self, now_ms: u64, voter: NodeId, token: u64) {
-        let sent_ms = token.wrapping_sub(self.token_base);
-        let is_mine = self.started_ms.is_some_and(|started| (started..=now_ms).contains(&sent_ms));
-        if let Some(peer) = self.table.get_mut(voter).filter(|_| is_mine) {
-            peer.lease_since_ms = peer.lease_since_ms.max(Some(sent_ms));
+    /// Records what a voter's pong grants and confirms. Both count from when the answered ping was sent.
+    fn on_grants(&mut self, now_ms: u64, pong: &Header) {
+        let is_mine =
+            |sent_ms: &u64| self.started_ms.is_some_and(|started| (started..=now_ms).contains(sent_ms));
+        let sent_ms = |token: Option<u64>| Some(token?.wrapping_sub(self.token_base)).filter(is_mine);
+        if let Some(peer) = self.table.get_mut(pong.sender) {
+            peer.lease_since_ms = peer.lease_since_ms.max(sent_ms(pong.grants));
+            peer.users_confirmed_ms = peer.users_confirmed_ms.max(sent_ms(pong.confirms_users));
         }
     }
 

@@ -230,6 +230,8 @@ pub struct Outputs {
     /// Until when this node may serve as master, by the driver's clock. The server compares it with the time
     /// at which a read was done.
     pub lease_until_ms: u64,
+    /// Until when this node may rely on the users of its registry, by the same clock.
+    pub users_known_until_ms: u64,
     /// Most voters do not answer this node. It should not lead the metadata group then, because it would
     /// notice no failure.
     pub is_cut_off: bool,

@@ -40,6 +40,7 @@
 //! | Who may win an election? | [`promotion`] |
 //! | May a master begin to lead after a start? | [`may_begin`]; after an older directory `cluster/older_directories.rs` |
 //! | May this node serve now? | [`lease`] |
+//! | May this node rely on its users? When is a change of them answered? | [`users_lease`] |
 //! | Who is in sync? | [`steadiness`], [`in_sync`], [`in_sync_keeper`]; when it is proposed: `cluster/in_sync_set.rs` |
 //! | Who may leave, or be forgotten? | [`departure`], step by step in `cluster/departures.rs` |
 //! | Who may join? | [`join`] |
@@ -95,6 +96,8 @@ pub mod durations;
 pub mod start_claim;
 /// How far replicas are, and which of them should be in the in-sync set.
 pub mod in_sync;
+/// The cluster's users, as the registry holds them.
+pub mod stored_users;
 /// The changes that can be proposed to the metadata group, their outcomes and refusals.
 pub mod change;
 /// Which shard owns which slots.
@@ -153,6 +156,8 @@ pub mod join;
 pub mod starts;
 /// What clients ask of the core, and why that can fail.
 pub mod asks;
+/// When a change of the users may be answered, and how long a node may rely on its own.
+pub mod users_lease;
 /// What the core tells its driver to do.
 pub mod orders;
 /// What has happened, for the log file.

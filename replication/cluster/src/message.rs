@@ -117,6 +117,11 @@ pub struct Header {
     /// On a pong: an earlier start of the receiver had its log on its disk up to here, and now it reports
     /// less.
     pub remembers: Option<LogPoint>,
+    /// Version of the users that the sender goes by ([`crate::stored_users`]).
+    pub users_version: u64,
+    /// On a pong: the token of the answered ping, when the sender is a voter and knows no newer users than
+    /// the receiver ([`crate::users_lease`]).
+    pub confirms_users: Option<u64>,
 }
 
 /// What a node reports about another one.

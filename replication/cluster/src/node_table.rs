@@ -26,6 +26,8 @@ pub struct Peer {
     pub answered_ms: Option<u64>,
     /// When the latest ping was sent whose answer grants this node a lease. The lease counts from this time.
     pub lease_since_ms: Option<u64>,
+    /// When the latest ping was sent whose answer confirms this node's users.
+    pub users_confirmed_ms: Option<u64>,
     /// When this node last granted the member a lease.
     pub grant_given_ms: Option<u64>,
     /// When it last answered a ping.
@@ -69,6 +71,7 @@ impl Peer {
             reconnect_ms: 0,
             answered_ms: None,
             lease_since_ms: None,
+            users_confirmed_ms: None,
             grant_given_ms: None,
             pong_ms: None,
             heard_ms: None,

@@ -18,6 +18,7 @@ use crate::change::{Change, Expected, NodeRecord, Outcome, Refusal};
 use crate::durations::ClusterDurations;
 use crate::shard_register::ShardRegister;
 use crate::slot_table::SlotTable;
+use crate::stored_users::StoredUsers;
 
 /// The rules of version 1.0 ([`Registry::rules`]), with which every cluster begins.
 const FIRST_RULES: u32 = 1;
@@ -64,6 +65,8 @@ pub struct Registry {
     /// The members of the metadata group that do not vote. All nodes outside the group are fed by its
     /// members. `None`: every node is a member of the group.
     pub standbys: Option<BTreeSet<NodeId>>,
+    /// The users and their rights.
+    pub users: StoredUsers,
 }
 
 /// A shard, and its register as a proposer has seen it.
@@ -203,6 +206,9 @@ impl Registry {
             Change::SetConfigEpoch { node, epoch } => self.set_config_epoch(*node, *epoch),
             Change::BumpEpoch { node } => self.bump_epoch(*node),
             Change::BeginRules { rules } => self.begin_rules(*rules),
+            Change::SetUsers(change) => {
+                self.users.apply(change).then_some(Outcome::Done).ok_or(Refusal::UsersChanged)
+            }
         }
     }
 

@@ -9,6 +9,7 @@ use holdfast_ids::{NodeId, ShardId, SlotRange};
 
 use crate::durations::ClusterDurations;
 use crate::registry::Registry;
+use crate::stored_users::StoredUsers;
 
 /// At most this many changes are remembered. A node that lacks more of them gets the whole registry.
 const STEPS_MAX: usize = 1000;
@@ -19,7 +20,7 @@ pub struct RegistryDelta {
     /// The version to which this is the difference; 0: `changed` is the whole registry.
     pub since: u64,
     /// The newest registry. Of nodes with their reported durations, shards and slots it has only those that
-    /// have changed since.
+    /// have changed since. It has the users' rules only if one of them has changed.
     pub changed: Registry,
     /// Nodes that have left the cluster.
     pub removed_nodes: BTreeSet<NodeId>,
@@ -70,7 +71,9 @@ impl RegistryDelta {
         shards.extend(changed.shards);
         let slots = known.slots.overlaid(&changed.slots, &freed_slots);
         let durations = ClusterDurations { reported, ..changed.durations };
-        Some(Registry { nodes, shards, slots, durations, ..changed })
+        let users =
+            if changed.users.version == known.users.version { known.users.clone() } else { changed.users };
+        Some(Registry { nodes, shards, slots, durations, users, ..changed })
     }
 }
 
@@ -83,6 +86,7 @@ struct Step {
     nodes: BTreeSet<NodeId>,
     shards: BTreeSet<ShardId>,
     slots: Vec<SlotRange>,
+    changes_users: bool,
 }
 
 /// The newest registry, and which of its records changed when. The records' former contents are not kept.
@@ -118,6 +122,7 @@ impl RegistryHistory {
             nodes,
             shards: changed_keys(&before.shards, &registry.shards),
             slots: before.slots.differences(&registry.slots),
+            changes_users: before.users.version != registry.users.version,
         });
         if self.steps.len() > STEPS_MAX {
             self.steps.pop_front();
@@ -151,6 +156,7 @@ impl RegistryHistory {
             rules,
             durations,
             standbys,
+            users,
         } = &*self.newest;
         let (owned, freed_slots) = all_slots.part(slots);
         let changed = Registry {
@@ -172,6 +178,10 @@ impl RegistryHistory {
                 former_lease_ms: durations.former_lease_ms,
             },
             standbys: standbys.clone(),
+            users: match steps().any(|step| step.changes_users) {
+                true => users.clone(),
+                false => StoredUsers { version: users.version, ..StoredUsers::default() },
+            },
         };
         RegistryDelta {
             since: version,

@@ -63,5 +63,7 @@ mod members;
 mod departures;
 /// Votes move while nodes are killed or stop.
 mod votes;
+/// Users are changed while nodes are cut off.
+mod users;
 /// A hundred nodes; and random faults of all kinds.
 mod large_and_random;

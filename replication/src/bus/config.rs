@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use holdfast_cluster::Registry;
 use holdfast_cluster::interface::Settings;
+use holdfast_cluster::stored_users::StoredUsers;
 use holdfast_cluster::view::View;
 use holdfast_ids::Zone;
 
@@ -36,6 +37,9 @@ pub struct BusConfig {
 /// Gets a connection on which the server of another node asks this one to run commands.
 pub type AcceptServer = Arc<dyn Fn(BusConnection) + Send + Sync>;
 
+/// Gets the users of each registry that this node publishes. The node goes by them when the call returns.
+pub type FollowUsers = Arc<dyn Fn(&StoredUsers) + Send + Sync>;
+
 /// What the bus calls in this node's server. The calls come from threads of the bus, so they must return at
 /// once.
 pub struct ServerCallbacks {
@@ -45,6 +49,8 @@ pub struct ServerCallbacks {
     pub deliver: Deliver,
     /// Gets the connections of other nodes' servers.
     pub accept_server: AcceptServer,
+    /// Gets the cluster's users.
+    pub follow_users: FollowUsers,
 }
 
 /// Why the bus does not start.

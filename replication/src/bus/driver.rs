@@ -7,6 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use holdfast_cluster::WriteAck;
 use holdfast_cluster::change::{Change, Outcome};
@@ -21,7 +22,7 @@ use holdfast_ids::NodeId;
 use holdfast_storage::store::Store;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::config::BusConfig;
+use super::config::{BusConfig, FollowUsers};
 use super::remembered_logs::RememberedLogs;
 use super::services::Services;
 use crate::links::address_book::AddressBook;
@@ -94,6 +95,7 @@ pub struct Driver {
     /// Reports of the task that makes this node master or replica.
     done: mpsc::UnboundedReceiver<RoleDone>,
     services: Services,
+    follow_users: FollowUsers,
     task_results: mpsc::UnboundedReceiver<TaskResult>,
     result_sender: mpsc::UnboundedSender<TaskResult>,
     /// What is sent here is stored for the next start.
@@ -382,6 +384,7 @@ impl Driver {
             send,
             answers,
             lease_until_ms,
+            users_known_until_ms,
             is_cut_off,
             wake_at_ms,
         } = out;
@@ -391,6 +394,8 @@ impl Driver {
         if let Some(view) = view {
             self.publish(view);
         }
+        // After the view, because it holds for the users in that.
+        self.status.users_known_until_ms.store(users_known_until_ms, Ordering::Release);
         for event in events {
             match event.is_warning() {
                 true => tracing::warn!("{event}"),
@@ -435,6 +440,7 @@ impl Driver {
 
     fn publish(&self, view: Arc<View>) {
         (self.config.on_view)(&view);
+        (self.follow_users)(&view.registry.users);
         let reports = view.nodes.iter().map(|node| (node.record.id, node.liveness.failure_reports));
         self.status.set_failure_reports(reports.collect());
         self.status.publish(view);

@@ -32,6 +32,8 @@ pub struct Status {
     routes: Arc<ArcSwap<Routes>>,
     is_replica: AtomicBool,
     lease_until_ms: AtomicU64,
+    /// Until when this node may rely on its users, in the same time as its lease.
+    pub(crate) users_known_until_ms: AtomicU64,
     hangs: AtomicBool,
     memory_left: AtomicU64,
     replicas: Mutex<Vec<ReplicaInfo>>,
@@ -60,6 +62,7 @@ impl Status {
             view: ArcSwap::new(view),
             is_replica: AtomicBool::new(is_replica),
             lease_until_ms: AtomicU64::new(0),
+            users_known_until_ms: AtomicU64::new(0),
             hangs: AtomicBool::new(false),
             memory_left: AtomicU64::new(u64::MAX),
             replicas: Mutex::default(),

@@ -11,7 +11,7 @@ use super::body::{self, BodyError};
 use super::pack::pack_as;
 
 /// Version of these messages. Messages of other versions are refused.
-pub const GOSSIP_VERSION: u16 = 3;
+pub const GOSSIP_VERSION: u16 = 4;
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "LogPoint")]
@@ -66,6 +66,8 @@ struct HeaderDef {
     grants: Option<u64>,
     #[serde(with = "super::pack")]
     remembers: Option<LogPoint>,
+    users_version: u64,
+    confirms_users: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -232,6 +234,8 @@ mod tests {
             ping_token: 13,
             grants: Some(u64::MAX),
             remembers: Some(LogPoint { epoch: Epoch(14), lsn: Lsn(15) }),
+            users_version: 16,
+            confirms_users: Some(17),
         }
     }
 

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;
+use std::sync::Arc;
 
 use holdfast_cluster::change::{Change, Expected, NodeAddress, NodeRecord, Outcome};
 use holdfast_cluster::durations::{ClusterDurations, Durations};
@@ -15,6 +16,7 @@ use holdfast_cluster::in_sync::WriteAck;
 use holdfast_cluster::registry::{NEWEST_RULES, Registry};
 use holdfast_cluster::shard_register::{Pending, ShardRegister};
 use holdfast_cluster::slot_table::SlotTable;
+use holdfast_cluster::stored_users::{StoredUsers, UserRules, UsersChange};
 use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotRange, Zone};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
@@ -278,6 +280,24 @@ enum ChangeDef {
         #[serde(with = "super::pack")]
         expected: Expected,
     },
+    SetUsers(#[serde(with = "super::pack")] UsersChange),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "UsersChange")]
+struct UsersChangeDef {
+    based_on: u64,
+    users: BTreeMap<String, Option<String>>,
+}
+
+impl Pack for StoredUsers {
+    fn pack<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        (self.version, &*self.rules).serialize(to)
+    }
+
+    fn unpack<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        <(u64, UserRules)>::deserialize(from).map(|(version, rules)| Self { version, rules: Arc::new(rules) })
+    }
 }
 
 /// Refuses changes and registries of newer rules than this build knows. It would apply them differently from
@@ -378,12 +398,15 @@ struct RegistryDef {
     durations: ClusterDurations,
     #[serde(with = "super::pack")]
     standbys: Option<BTreeSet<NodeId>>,
+    #[serde(with = "super::pack")]
+    users: StoredUsers,
 }
 
 pack_as! {
     Expected => ExpectedDef,
     WriteAck => WriteAckDef,
     Change => ChangeDef,
+    UsersChange => UsersChangeDef,
     Pending => PendingDef,
     Durations => DurationsDef,
     ClusterDurations => ClusterDurationsDef,

@@ -71,6 +71,10 @@ fn one_of_each() -> Vec<Change> {
         Change::MoveSlots { slots, from: shard, source: expected, to: ShardId([2; 20]), target: expected },
         Change::SetStandbys { from: None, to: Some(BTreeSet::from([id(1), id(3)])) },
         Change::LeaveCluster { node: id(1), shard, expected },
+        Change::SetUsers(UsersChange {
+            based_on: 3,
+            users: BTreeMap::from([("app".into(), Some("on ~app:* +get".into())), ("gone".into(), None)]),
+        }),
     ]
 }
 
@@ -189,6 +193,8 @@ fn full_registry() -> Registry {
         });
     }
     assert!(registry.durations.in_force.is_some() && registry.durations.former_lease_ms.is_some());
+    let users = registry.users.change_to(&BTreeMap::from([("app".into(), "on ~app:* +get".into())]));
+    assert_eq!(registry.apply(&Change::SetUsers(users)), Outcome::Done);
     let to = Some(BTreeSet::from([id(3)]));
     assert_eq!(registry.apply(&Change::SetStandbys { from: None, to }), Outcome::Done);
     registry

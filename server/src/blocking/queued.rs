@@ -20,7 +20,8 @@ use crate::cost::Cost;
 use crate::node::Node;
 use crate::platform;
 use crate::resp::{Arguments, Protocol, ReplyWriter};
-use crate::session::{QueuePosition, Session};
+use crate::session::{Login, QueuePosition, Session};
+use crate::users::Subject;
 
 /// The longest wait, ms: a hundred years.
 const WAIT_MS_MAX: u64 = 100 * 365 * 24 * 3600 * 1000;
@@ -29,6 +30,8 @@ const WAIT_MS_MAX: u64 = 100 * 365 * 24 * 3600 * 1000;
 struct QueueEntry {
     node: Arc<Node>,
     client: Arc<ClientInfo>,
+    /// Its user when the request was admitted.
+    login: Login,
     blocked: Arc<BlockedClient>,
     id: CommandId,
     command: &'static BlockingCommand,
@@ -43,6 +46,18 @@ struct QueueEntry {
 impl QueueEntry {
     fn words(&self) -> SmallVec<[&[u8]; 8]> {
         self.arguments.iter().map(|word| &**word).collect()
+    }
+
+    /// Whether a change of the users has taken the right to run the request.
+    fn has_lost_right(&self, database: DatabaseId) -> bool {
+        if self.node.users.version() == self.login.version {
+            return false;
+        }
+        let (table, words) = (self.node.users.table(), self.words());
+        let subject = Subject { id: self.id, spec: self.id.spec(), words: &words, database };
+        table
+            .same_as_in(self.login.version, &self.login.user.name)
+            .is_none_or(|user| user.check(&subject).is_err())
     }
 }
 
@@ -64,6 +79,11 @@ impl QueuedClient for QueueEntry {
     }
 
     fn serve(&self, data: &mut LockedSlots<'_>, key: &[u8]) -> Serving {
+        if self.has_lost_right(data.database()) {
+            // The client runs its request again, and gets the refusal.
+            self.blocked.recheck();
+            return Serving::Gone;
+        }
         // Checked before anything is taken, because an element that was taken for a client that has left is
         // lost.
         if self.client.has_left() || !self.blocked.begin_serving() {
@@ -189,6 +209,7 @@ impl BlockedRequest {
         let entry: QueuedClientRef = Arc::new(QueueEntry {
             node: node.clone(),
             client: client.clone(),
+            login: session.login.clone(),
             blocked: blocked.clone(),
             id,
             command,

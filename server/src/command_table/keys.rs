@@ -228,13 +228,7 @@ pub fn of_command(arguments: Arguments<'_>) -> Result<Vec<KeyUse>, CommandError>
             uses.extend(inner.map(|key| KeyUse { index: start + key.index, ..key }));
             continue;
         }
-        let flags = match spec.name {
-            "set" => set_flags(arguments),
-            "bitfield" if bitfield_only_reads(arguments) => &[KeyFlag::Ro, KeyFlag::Access],
-            "bitfield" => &[KeyFlag::Rw, KeyFlag::Access, KeyFlag::Update],
-            "delex" if arguments.len() == 2 => &[KeyFlag::Rm, KeyFlag::Delete],
-            _ => key_spec.flags,
-        };
+        let flags = flags_of(spec, key_spec, arguments);
         let Some(indexes) = indexes(key_spec, arguments) else {
             if spec.has(Flag::NoMandatoryKeys) || key_spec.begin == Begin::Unknown {
                 continue;
@@ -248,7 +242,20 @@ pub fn of_command(arguments: Arguments<'_>) -> Result<Vec<KeyUse>, CommandError>
     Ok(uses)
 }
 
-fn has_keys(spec: &CommandSpec) -> bool {
+/// What a command does with the keys of one specification. For a few commands the arguments decide that.
+#[inline]
+pub fn flags_of(spec: &CommandSpec, key_spec: &KeySpec, arguments: Arguments<'_>) -> &'static [KeyFlag] {
+    match spec.name {
+        "set" => set_flags(arguments),
+        "bitfield" if bitfield_only_reads(arguments) => &[KeyFlag::Ro, KeyFlag::Access],
+        "bitfield" => &[KeyFlag::Rw, KeyFlag::Access, KeyFlag::Update],
+        "delex" if arguments.len() == 2 => &[KeyFlag::Rm, KeyFlag::Delete],
+        _ => key_spec.flags,
+    }
+}
+
+/// Whether any arguments of the command can be keys.
+pub fn has_keys(spec: &CommandSpec) -> bool {
     spec.key_specs.iter().any(KeySpec::is_key)
 }
 

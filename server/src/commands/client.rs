@@ -1,9 +1,8 @@
 //! CLIENT: lists and controls connections, and stores what clients tell about themselves.
 
-use std::fmt::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::clients::ClientInfo;
+use crate::client_line::{CallingClient, describe};
 use crate::command_table::CommandId;
 use crate::command_table::arguments::integer;
 use crate::command_table::errors::CommandError;
@@ -13,7 +12,6 @@ use crate::commands::context::{CommandResult, Next, NodeContext};
 use crate::commands::help;
 use crate::commands::tracking;
 use crate::pause::PauseMode;
-use crate::pubsub::SubscriptionKind;
 use crate::session::ReplyMode;
 
 /// CLIENT subcommand …
@@ -23,8 +21,7 @@ pub fn client(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     match (subcommand.as_slice(), &arguments[2..]) {
         (b"id", []) => context.call.reply.integer(context.session.info.id as i64),
         (b"info", []) => {
-            let line =
-                describe(&context.session.info, context.call.data.now_ms(), &CallingClient::new(context));
+            let line = describe(&context.session.info, context.call.data.now_ms(), &calling_client(context));
             context.call.reply.verbatim(b"txt", format!("{line}\n").as_bytes());
         }
         (b"list", filters) => list(context, filters)?,
@@ -132,73 +129,22 @@ fn on_or_off(word: &[u8]) -> CommandResult<bool> {
     }
 }
 
-/// The client that sent this CLIENT command. Its statistics do not include the current request yet.
-struct CallingClient {
-    id: u64,
-    command: &'static str,
-    request_bytes: usize,
-}
-
-impl CallingClient {
-    fn new(context: &NodeContext<'_, '_, '_>) -> Self {
-        let arguments = context.call.arguments;
-        let digits = |number: usize| number.checked_ilog10().map_or(1, |log| log as usize + 1);
-        let bytes = |word: &&[u8]| digits(word.len()) + word.len() + 5;
-        Self {
-            id: context.session.info.id,
-            command: CommandId::Client.spec_for(arguments).name,
-            request_bytes: digits(arguments.len()) + 3 + arguments.iter().map(bytes).sum::<usize>(),
-        }
+/// The client that has sent this CLIENT command.
+fn calling_client(context: &NodeContext<'_, '_, '_>) -> CallingClient {
+    let arguments = context.call.arguments;
+    let digits = |number: usize| number.checked_ilog10().map_or(1, |log| log as usize + 1);
+    let bytes = |word: &&[u8]| digits(word.len()) + word.len() + 5;
+    CallingClient {
+        id: context.session.info.id,
+        command: CommandId::Client.spec_for(arguments).name,
+        request_bytes: digits(arguments.len()) + 3 + arguments.iter().map(bytes).sum::<usize>(),
     }
-}
-
-/// Formats one client as a line of CLIENT LIST. The fields are in Redis's order; the newer `watch` and
-/// `capa` come last.
-fn describe(client: &ClientInfo, now_ms: u64, caller: &CallingClient) -> String {
-    let (mut command, mut request_bytes) = (client.last_command(), client.query_buffer_bytes.load(Relaxed));
-    if client.id == caller.id {
-        (command, request_bytes) = (caller.command, caller.request_bytes);
-    }
-    let mut line = String::new();
-    let seconds_since = |then_ms: u64| now_ms.saturating_sub(then_ms) / 1000;
-    let queued = client.queued.load(Relaxed);
-    let flags = client.flags();
-    let (library, version) = client.library.lock().clone();
-    let output = client.output_buffer_bytes.load(Relaxed);
-    write!(
-        line,
-        "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} multi={} qbuf={} \
-         qbuf-free=0 argv-mem=0 multi-mem={} rbs=0 rbp=0 obl=0 oll=0 omem={output} tot-mem={} events=r cmd={} user=default \
-         redir=-1 resp={} lib-name={} lib-ver={} watch={} capa={}",
-        client.id,
-        client.address,
-        client.local_address,
-        String::from_utf8_lossy(&client.name.lock()),
-        seconds_since(client.connected_at_ms),
-        seconds_since(client.last_command_at_ms.load(Relaxed)),
-        client.database.load(Relaxed),
-        client.subscription_counts[SubscriptionKind::Channel as usize].load(Relaxed),
-        client.subscription_counts[SubscriptionKind::Pattern as usize].load(Relaxed),
-        client.subscription_counts[SubscriptionKind::ShardChannel as usize].load(Relaxed),
-        queued as i64 - 1,
-        request_bytes,
-        client.queued_bytes.load(Relaxed),
-        client.memory_bytes(),
-        command,
-        if client.resp3.load(Relaxed) { 3 } else { 2 },
-        String::from_utf8_lossy(&library),
-        String::from_utf8_lossy(&version),
-        client.watched.load(Relaxed),
-        client.capabilities(),
-    )
-    .expect("writing to a String cannot fail");
-    line
 }
 
 fn list(context: &mut NodeContext<'_, '_, '_>, filters: &[&[u8]]) -> CommandResult {
-    let chosen = ClientFilter::parse(filters, context.node.databases.count)?.choose(context, false);
+    let chosen = ClientFilter::parse(filters, context.node)?.choose(context, false);
     let now_ms = context.call.data.now_ms();
-    let caller = CallingClient::new(context);
+    let caller = calling_client(context);
     let text: String = chosen.iter().map(|client| describe(client, now_ms, &caller) + "\n").collect();
     context.call.reply.verbatim(b"txt", text.as_bytes());
     Ok(())
@@ -253,7 +199,7 @@ fn kill(context: &mut NodeContext<'_, '_, '_>, filters: &[&[u8]]) -> CommandResu
         found.kill();
         return Ok(Next::Reply);
     }
-    let chosen = ClientFilter::parse(filters, context.node.databases.count)?.choose(context, true);
+    let chosen = ClientFilter::parse(filters, context.node)?.choose(context, true);
     chosen.iter().filter(|client| client.id != own_id).for_each(|client| client.kill());
     context.call.reply.integer(chosen.len() as i64);
     Ok(if chosen.iter().any(|client| client.id == own_id) { Next::Close } else { Next::Reply })

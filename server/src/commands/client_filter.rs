@@ -8,6 +8,7 @@ use crate::clients::ClientInfo;
 use crate::command_table::arguments::integer;
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, NodeContext};
+use crate::node::Node;
 
 /// The flags that a filter may name. [`ClientInfo::flags`] has those that a client can have here.
 const FLAGS: &str = "ABEIMNOPRSTUbcdeirtux";
@@ -33,7 +34,7 @@ impl<'a> ClientFilter<'a> {
     ///
     /// # Errors
     /// What is wrong with the first bad one.
-    pub fn parse(mut words: &[&'a [u8]], database_count: u16) -> CommandResult<Self> {
+    pub fn parse(mut words: &[&'a [u8]], node: &Node) -> CommandResult<Self> {
         let mut filter = Self::default();
         while let [option, value, rest @ ..] = words {
             let option = String::from_utf8_lossy(option).to_ascii_uppercase();
@@ -51,7 +52,7 @@ impl<'a> ClientFilter<'a> {
                 "SKIPME" if value.eq_ignore_ascii_case(b"yes") => filter.skips_caller = Some(true),
                 "SKIPME" if value.eq_ignore_ascii_case(b"no") => filter.skips_caller = Some(false),
                 _ => {
-                    let condition = condition(&option, value, database_count)?;
+                    let condition = condition(&option, value, node)?;
                     filter.conditions.insert(option, condition);
                 }
             }
@@ -75,7 +76,7 @@ impl<'a> ClientFilter<'a> {
 }
 
 /// Reads an option that has one value.
-fn condition<'a>(option: &str, value: &'a [u8], database_count: u16) -> CommandResult<Condition<'a>> {
+fn condition<'a>(option: &str, value: &'a [u8], node: &Node) -> CommandResult<Condition<'a>> {
     let (name, is_wanted) = option.strip_prefix("NOT-").map_or((option, true), |name| (name, false));
     let shown = || String::from_utf8_lossy(value);
     // A client without a name does not have the empty one.
@@ -106,7 +107,9 @@ fn condition<'a>(option: &str, value: &'a [u8], database_count: u16) -> CommandR
             b"master" | b"primary" | b"replica" | b"slave" => Box::new(|_, _| false),
             _ => return Err(error(&format!("Unknown client type '{}'", shown()))),
         },
-        "USER" if value == b"default" => Box::new(|_, _| true),
+        "USER" if node.users.table().get(value).is_some() => {
+            Box::new(move |client, _| client.user.lock().as_bytes() == value)
+        }
         "USER" => return Err(error(&format!("No such user '{}'", shown()))),
         "ADDR" => Box::new(move |client, _| client.address.to_string().as_bytes() == value),
         "LADDR" => Box::new(move |client, _| client.local_address.to_string().as_bytes() == value),
@@ -123,7 +126,7 @@ fn condition<'a>(option: &str, value: &'a [u8], database_count: u16) -> CommandR
             Box::new(move |client, _| has_all(client.capabilities()))
         }
         "DB" => {
-            let (number, last) = (number(value, option)?, i64::from(database_count) - 1);
+            let (number, last) = (number(value, option)?, i64::from(node.databases.count) - 1);
             if !(0..=last).contains(&number) {
                 return Err(error(&format!("{option} number should be between 0 and {last}")));
             }

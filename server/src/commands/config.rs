@@ -3,10 +3,11 @@
 use crate::bus_address;
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, Next, NodeContext};
-use crate::commands::help;
+use crate::commands::{acl, help};
 use crate::config::SetError;
 use crate::node::Node;
 use crate::resp::ReplyWriter;
+use crate::users::{DEFAULT, lines};
 
 /// REPLICAOF and FAILOVER change the master. A file that names the former one makes a master drop its data at
 /// the next start. An unchanged master keeps its text, which may be a host name.
@@ -26,13 +27,24 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"get", patterns) => get(node, patterns, reply),
         (b"set", pairs) => {
+            let is_password = |name: &&[u8]| name.eq_ignore_ascii_case(b"requirepass");
+            let changes_user =
+                pairs.iter().step_by(2).any(is_password) && node.users.table().rules.contains_key(DEFAULT);
+            if changes_user && context.in_transaction {
+                return Err(CommandError::NotInTransaction);
+            }
             set(node, pairs)?;
+            if changes_user {
+                return acl::set_default_password(context, &node.config.snapshot().requirepass);
+            }
             reply.ok();
         }
         (b"rewrite", []) => {
-            node.config.rewrite().map_err(|error| match node.config.file() {
-                None => CommandError::Text(format!("ERR {error}").into()),
-                Some(_) => CommandError::Text(format!("ERR Rewriting config file: {error}").into()),
+            node.config.rewrite(&lines::text_of(&node.users.table().rules)).map_err(|error| {
+                match node.config.file() {
+                    None => CommandError::Text(format!("ERR {error}").into()),
+                    Some(_) => CommandError::Text(format!("ERR Rewriting config file: {error}").into()),
+                }
             })?;
             reply.ok();
         }

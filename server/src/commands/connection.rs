@@ -3,6 +3,7 @@
 use crate::command_table::arguments::integer;
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext, Next, NodeContext};
+use crate::permission;
 use crate::resp::Protocol;
 use crate::session::ReplyMode;
 
@@ -49,29 +50,9 @@ pub fn auth(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         [_, user, password] => (Some(*user), *password),
         _ => return Err(CommandError::Syntax),
     };
-    check_password(context, user, password)?;
+    permission::log_in(context.node, context.session, user, password)?;
     context.call.reply.ok();
     Ok(Next::Reply)
-}
-
-fn check_password(
-    context: &mut NodeContext<'_, '_, '_>,
-    user: Option<&[u8]>,
-    password: &[u8],
-) -> CommandResult {
-    if user.is_none() && !context.node.password_required() {
-        return Err(CommandError::Text(
-            "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
-             configuration is correct?"
-                .into(),
-        ));
-    }
-    if user.is_some_and(|name| name != b"default") || !context.node.password_is(password) {
-        context.node.stats.wrong_passwords.add(1);
-        return Err(CommandError::WrongPass);
-    }
-    context.session.authenticated = true;
-    Ok(())
 }
 
 /// HELLO [protover [AUTH username password] [SETNAME clientname]]
@@ -91,11 +72,11 @@ pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         };
     }
     let mut rest = arguments.get(2..).unwrap_or_default();
-    let mut name = None;
+    let (mut login, mut name) = (None, None);
     while let [option, ..] = rest {
         rest = match rest {
             [_, user, password, rest @ ..] if option.eq_ignore_ascii_case(b"auth") => {
-                check_password(context, Some(user), password)?;
+                login = Some((*user, *password));
                 rest
             }
             [_, new_name, rest @ ..] if option.eq_ignore_ascii_case(b"setname") => {
@@ -111,7 +92,10 @@ pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             }
         };
     }
-    if !context.session.authenticated {
+    if let Some((user, password)) = login {
+        permission::log_in(context.node, context.session, Some(user), password)?;
+    }
+    if !context.session.login.is_authenticated {
         return Err(CommandError::Text(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
              <pass> option can be used to authenticate the client and select the RESP protocol version at the same time"
@@ -166,7 +150,7 @@ pub fn reset(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     node.tracking.end(session.info.id);
     session.reply_mode = ReplyMode::On;
     session.write_mail(&mut context.call.reply, false);
-    session.reset(!node.password_required());
+    session.reset(node.new_login());
     context.call.reply.set_protocol(session.protocol);
     context.call.reply.simple("RESET");
     Ok(Next::Reply)

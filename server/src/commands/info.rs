@@ -371,12 +371,15 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "client_query_buffer_limit_disconnections": stats.input_limit_disconnections.get(),
         "client_output_buffer_limit_disconnections": stats.output_limit_disconnections.get(),
         "acl_access_denied_auth": stats.wrong_passwords.get(),
+        "acl_access_denied_cmd": stats.denied_commands.get(),
+        "acl_access_denied_key": stats.denied_keys.get(),
+        "acl_access_denied_channel": stats.denied_channels.get(),
+        "acl_access_denied_db": stats.denied_databases.get(),
     );
-    // holdfast has no fork, no defragmentation and no ACLs. Its replicas take no writes, and run no commands
+    // holdfast has no fork and no defragmentation. Its replicas take no writes, and run no commands
     // of their master.
     zeros(text, &["latest_fork_usec", "total_forks", "active_defrag_hits", "active_defrag_misses"]);
     zeros(text, &["active_defrag_key_hits", "active_defrag_key_misses"]);
-    zeros(text, &["acl_access_denied_cmd", "acl_access_denied_key", "acl_access_denied_channel"]);
     zeros(text, &["slave_expires_tracked_keys", "unexpected_error_replies"]);
 }
 

@@ -49,6 +49,8 @@ pub mod tracking;
 pub mod client_filter;
 /// CLIENT, except the subcommands about tracking.
 pub mod client;
+/// ACL.
+pub mod acl;
 /// CONFIG.
 pub mod config;
 /// MEMORY, except USAGE, and the figures of INFO memory.
@@ -59,8 +61,6 @@ pub mod info_replication;
 pub mod info;
 /// TIME.
 pub mod time;
-/// ACL.
-pub mod acl;
 /// MODULE.
 pub mod module;
 /// SAVE BGSAVE BGREWRITEAOF LASTSAVE SHUTDOWN.

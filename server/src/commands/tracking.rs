@@ -84,7 +84,14 @@ pub fn tracking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult {
     // notified about all keys.
     let mut prefixes: Vec<Box<[u8]>> = known.into_iter().chain(prefixes).collect();
     prefixes.sort_unstable();
-    node.tracking.start(Tracker { client: client.clone(), mode, no_loop, redirect, prefixes });
+    node.tracking.start(Tracker {
+        client: client.clone(),
+        mode,
+        no_loop,
+        redirect,
+        prefixes,
+        users: node.users.clone(),
+    });
     node.store.slots().observe();
     session.set_tracking_mode(Some(mode));
     call.reply.ok();

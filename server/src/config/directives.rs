@@ -82,7 +82,13 @@ pub fn find(name: &str) -> Option<usize> {
 
 /// Whether the directive of this name holds a password.
 pub fn is_secret(name: &str) -> bool {
-    find(name).is_some_and(|index| DIRECTIVES[index].is_secret)
+    is_user(name) || find(name).is_some_and(|index| DIRECTIVES[index].is_secret)
+}
+
+/// Whether a line that begins with this word describes a user. Like `include`, that is no directive with a
+/// value.
+pub fn is_user(name: &str) -> bool {
+    name.eq_ignore_ascii_case("user")
 }
 
 impl Default for Config {
@@ -131,10 +137,6 @@ const CLUSTER_SECRET: &str = "nodes authenticate with cluster-secret";
 const BUS_ENCRYPTED: &str =
     "what nodes say to each other is always encrypted; they prove cluster-secret, not certificates";
 const CIPHERS: &str = "all ciphers that are spoken are safe";
-const ACL: &str = "ACL users are not supported yet; use requirepass";
-/// Why a `user` line is refused.
-pub const DEFAULT_USER: &str = "ACL users are not supported yet; only `user default` with all rights is \
-    accepted, without a password or with that of requirepass";
 const EVICTION: &str = "eviction samples five keys and needs no tuning";
 const MODULES: &str = "there are no modules";
 const SYSTEMD: &str = "systemd places and restarts the process; it is notified when NOTIFY_SOCKET is set";
@@ -209,7 +211,7 @@ pub static DIRECTIVES: &[Directive] = &[
     text("tls-ca-cert-file", "").fixed(),
     text("tls-ca-cert-dir", "").fixed(),
     row("tls-auth-clients", ValueKind::OneOf(TlsAuthClients::NAMES), "yes").fixed(),
-    row("tls-auth-clients-user", ValueKind::OneOf(&["CN", "URI", "off"]), "off").unsupported(ACL),
+    row("tls-auth-clients-user", ValueKind::OneOf(&["CN", "URI", "off"]), "off").unsupported("a certificate names no user; clients log in with AUTH"),
     count("tls-auto-reload-interval", "0")
         .not_needed("TLS files are read again within half a minute after they change"),
     row("tls-protocols", ValueKind::Words, "").fixed(),
@@ -276,11 +278,10 @@ pub static DIRECTIVES: &[Directive] = &[
     text("requirepass", "").secret(),
     text("masterauth", "").alias("primaryauth").secret(),
     text("masteruser", "").alias("primaryuser").secret().not_needed(CLUSTER_SECRET),
-    text("aclfile", "").unsupported(ACL),
-    row("user", ValueKind::Words, "").secret().unsupported(DEFAULT_USER),
-    integer("acllog-max-len", 0, i64::MAX, "128").not_needed(ACL),
-    row("acl-pubsub-default", ValueKind::OneOf(&["allchannels", "resetchannels"]), "resetchannels")
-        .not_needed(ACL),
+    text("aclfile", "").fixed(),
+    flag("users-from-file", "no").fixed(),
+    integer("acllog-max-len", 0, i64::MAX, "128"),
+    row("acl-pubsub-default", ValueKind::OneOf(&["allchannels", "resetchannels"]), "resetchannels"),
     row("rename-command", ValueKind::Words, "").unsupported("commands keep their names"),
     row("enable-debug-command", ValueKind::OneOf(&["no", "yes", "local"]), "no").fixed(),
     row("enable-protected-configs", ValueKind::OneOf(&["no", "yes", "local"]), "no")

@@ -10,8 +10,6 @@ pub mod value_kind;
 pub mod settings;
 /// The table of all directives: what each may hold, and whether holdfast needs it.
 pub mod directives;
-/// The one `user` line that is accepted.
-mod default_user;
 /// Reads the lines of files, of the command line and of standard input, each with its place.
 pub mod file;
 /// The checked texts of all directives.

@@ -92,6 +92,11 @@ const NOTES: &[(&str, &str)] = &[
         "Members also look the host name up again when a node does not answer: [operations.md](operations.md#addresses-that-change).",
     ),
     (
+        "aclfile",
+        "In its place, `user` lines may stand in the configuration. Both count until users are stored: [users.md](users.md#files).",
+    ),
+    ("users-from-file", "holdfast's own, for when [no password is known](users.md#locked-out)."),
+    (
         "cluster-seeds",
         "holdfast's own, for nodes that come back with other addresses: [operations.md](operations.md#addresses-that-change). A name may have several addresses. A node joins no cluster by it.",
     ),

@@ -352,8 +352,16 @@ settings! {
     io_uring: bool = "io-uring",
     /// Rounds of background work per second.
     hz: u64 = "hz",
-    /// The password; empty for none.
+    /// The password of the user `default`, unless that has rules of its own; empty for none.
     requirepass: String = "requirepass",
+    /// A file with a line for each user.
+    aclfile: String = "aclfile",
+    /// This node goes by the users in its own files, and not by the stored ones.
+    users_from_file: bool = "users-from-file",
+    /// Most entries of ACL LOG.
+    acllog_max_len: usize = "acllog-max-len",
+    /// Whether a new user may use all channels, or none.
+    acl_pubsub_default: String = "acl-pubsub-default",
     /// Who may use DEBUG.
     enable_debug_command: DebugCommand = "enable-debug-command",
     /// The data directory.
@@ -497,6 +505,11 @@ settings! {
 }
 
 impl Config {
+    /// Whether `acl-pubsub-default` gives a new user all channels.
+    pub fn new_users_have_all_channels(&self) -> bool {
+        self.acl_pubsub_default == "allchannels"
+    }
+
     /// Whether clients are sent to the port for TLS.
     pub fn announces_tls(&self) -> bool {
         self.tls_port != 0 && (self.tls_cluster || self.port == 0)

@@ -8,9 +8,8 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, Cache, Guard};
 use parking_lot::Mutex;
 
-use super::default_user::DefaultUser;
-use super::directives::{DEFAULT_USER, DIRECTIVES, Status, find, stand_in};
-use super::file::{ConfigError, ConfigErrors, Line, Problem, Source, lines};
+use super::directives::{DIRECTIVES, Status, find, is_user, stand_in};
+use super::file::{ConfigError, ConfigErrors, Line, Source, lines};
 use super::rewrite;
 use super::settings::Config;
 use super::values::Values;
@@ -25,6 +24,7 @@ pub struct SharedConfig {
     first: Values,
     file: Option<PathBuf>,
     not_needed: Vec<String>,
+    user_lines: Vec<Line>,
 }
 
 /// Why CONFIG SET has changed nothing, in Redis's words.
@@ -65,14 +65,13 @@ impl SharedConfig {
         let mut values = Values::default();
         let mut not_needed: Vec<String> = Vec::new();
         let mut errors = Vec::new();
-        let mut users = Vec::new();
+        let mut user_lines = Vec::new();
         let lines = source.map(lines).unwrap_or_default();
         for line in lines.into_iter().chain(options.iter().cloned().map(Ok)) {
             if let Ok(line) = &line
-                && let Some(user) = DefaultUser::read(&line.words)
+                && is_user(&line.words[0])
             {
-                // It is judged when the password is known.
-                users.push((line.clone(), user));
+                user_lines.push(line.clone());
                 continue;
             }
             let read = line.and_then(|line| match values.add_line(&line.words) {
@@ -96,16 +95,6 @@ impl SharedConfig {
                 }
             }
         }
-        for (line, user) in users {
-            if user.allows(&values.config().requirepass) {
-                let note =
-                    "'user default' is accepted and has no effect: requirepass alone says who may connect";
-                not_needed.push(format!("{}: {note}", line.origin));
-            } else {
-                let problem = Problem::Unsupported(DEFAULT_USER);
-                errors.push(ConfigError { text: line.text(), origin: line.origin, problem });
-            }
-        }
         if !errors.is_empty() {
             return Err(ConfigErrors(errors));
         }
@@ -119,6 +108,7 @@ impl SharedConfig {
             values: Mutex::new(values),
             file,
             not_needed,
+            user_lines,
         })
     }
 
@@ -146,6 +136,11 @@ impl SharedConfig {
     /// One line for each given directive that holdfast does not need. They are logged at the start.
     pub fn not_needed(&self) -> &[String] {
         &self.not_needed
+    }
+
+    /// The lines that describe users. They are not checked yet.
+    pub fn user_lines(&self) -> &[Line] {
+        &self.user_lines
     }
 
     /// Longest argument of a request, bytes.
@@ -214,13 +209,13 @@ impl SharedConfig {
         self.values.lock().set("replicaof", text).expect("it takes any words");
     }
 
-    /// CONFIG REWRITE: puts the present values into the file. If the machine stops meanwhile, either the old
-    /// or the new file is there.
+    /// CONFIG REWRITE: puts the present values into the file, and the lines of `users` unless there is an
+    /// `aclfile`. If the machine stops meanwhile, either the old or the new file is there.
     ///
     /// # Errors
     /// When there is no file, or when it cannot be written: then the error names the lines that a person has
     /// to change.
-    pub fn rewrite(&self) -> io::Result<()> {
+    pub fn rewrite(&self, users: &str) -> io::Result<()> {
         let Some(path) = self.file() else {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
@@ -233,7 +228,8 @@ impl SharedConfig {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(error) => return Err(error),
         };
-        platform::replace_file(path, &rewrite::rewritten(&old, &values)).map_err(|error| {
+        let users = if self.snapshot().aclfile.is_empty() { users } else { "" };
+        platform::replace_file(path, &rewrite::rewritten(&old, &values, users)).map_err(|error| {
             let what = match values.lines_that_differ(&self.first) {
                 lines if lines.is_empty() => "no value has changed since this node was started".to_owned(),
                 lines => format!("change it by hand, so that it says: {}", lines.join("; ")),

@@ -18,7 +18,10 @@ impl Connection {
         let mut shared = self.worker.input.borrow_mut();
         self.session.info.query_buffer_bytes.store(self.unread.len(), Ordering::Relaxed);
         client_memory::keep_to_limit(&self.worker.node.clients, scratch.config(), &self.session.info);
-        if self.session.info.killed.load(Ordering::Relaxed) {
+        scratch.begin_turn();
+        if !scratch.follow_users(&self.worker.node, &mut self.session)
+            || self.session.info.killed.load(Ordering::Relaxed)
+        {
             // The next client's input is read into the same buffer.
             shared.clear();
             return StopReason::Close;
@@ -26,7 +29,6 @@ impl Connection {
         let bytes = if self.unread.is_empty() { &*shared } else { self.unread.as_slice() };
         self.worker.gate.lend_buffer(&mut output);
         output.begin_turn(self.worker.node.store.log().positions().written_lsn());
-        scratch.begin_turn();
         let mut limits = scratch.request_limits(&self.session);
         let mut output_max = output_max(&self.session, scratch.config());
         let mut consumed = 0;
@@ -38,7 +40,7 @@ impl Connection {
             if consumed > SHARED_BYTES || scratch.is_long() {
                 break StopReason::EndOfTurn;
             }
-            if limits.authenticated != self.session.authenticated {
+            if limits.authenticated != self.session.login.is_authenticated {
                 // The limits for parsing are those of the moment when a request is run, so the rest of the
                 // batch is parsed again.
                 limits = scratch.request_limits(&self.session);
@@ -114,6 +116,9 @@ fn prefetch_batch(worker: &Worker, batch: &Batch<'_>, scratch: &mut RunScratch) 
             is_one_key &= last_key.is_none();
             scratch.prefetch.add(key);
             last_key = Some(*key);
+        }
+        if arguments.len() > 1 && words[0].eq_ignore_ascii_case(b"mset") {
+            scratch.prefetch.add_all(arguments.iter().skip(1).step_by(2).copied(), slots);
         }
         if let [next, ..] = arguments
             && is_one_key

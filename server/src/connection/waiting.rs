@@ -94,6 +94,10 @@ impl Connection {
                 session.info.query_buffer_bytes.store(unread.len(), Ordering::Relaxed);
             }
         }
+        // Other waits end first, so that a client that deletes its own user gets the answer.
+        if self.session.info.blocked.lock().is_some() {
+            self.may_stay();
+        }
         self.take_some_mail();
         self.check_query_buffer()?;
         self.check_connected()

@@ -13,6 +13,7 @@ impl Node {
         for name in changed {
             match *name {
                 "requirepass" | "masterauth" => {
+                    self.users.follow_password(&config.requirepass);
                     if let Some(standalone) = &self.standalone {
                         standalone.set_secrets(bus_settings::secrets_without_cluster(&config));
                     }

@@ -27,7 +27,7 @@ use crate::platform::sabotage::{self, Switch};
 use crate::reply_gate::Output;
 use crate::request::{Outcome, PartitionedSets, RunScratch};
 use crate::resp::{Answer, Protocol, ReplyWriter, RequestParser};
-use crate::session::Session;
+use crate::session::{Login, Session};
 
 /// No more frames are read from a connection while the replies to this many wait.
 const FRAMES_WAITING: usize = 64;
@@ -148,7 +148,7 @@ impl PartServer {
 
     /// Runs requests one after the other; `None`: the bytes are not requests.
     async fn run(&self, requests: &[u8]) -> Option<Replies> {
-        let mut session = Session::new(self.asker.clone(), true);
+        let mut session = Session::new(self.asker.clone(), Login::of_node());
         session.select(DatabaseId::PARTS);
         let era = self.node.store.log().positions().era();
         let (mut output, mut at) = (Output::default(), 0);

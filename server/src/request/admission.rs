@@ -1,4 +1,4 @@
-//! The checks before any lock: password, subscriptions, redirection, MULTI, pauses.
+//! The checks before any lock: password and rights, subscriptions, redirection, MULTI, pauses.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,6 +15,7 @@ use crate::command_table::errors::{CommandError, CommandResult};
 use crate::command_table::{CommandId, Flag};
 use crate::dispatch::{Handler, is_unflagged_write};
 use crate::node::Node;
+use crate::permission::{self, Place};
 use crate::resp::Protocol;
 use crate::route::{self, Request};
 use crate::session::Session;
@@ -40,12 +41,8 @@ pub(super) fn admit(
     scratch: &mut RunScratch,
 ) -> Result<Admitted, Stop> {
     let spec = call.spec;
-    if !session.authenticated && !node.password_required() {
-        // The password was removed after the client had connected.
-        session.authenticated = true;
-    }
-    if !session.authenticated && !spec.has(Flag::NoAuth) {
-        return Err(CommandError::NoAuth.into());
+    if !session.login.needs_no_check() {
+        check_rights(node, session, call)?;
     }
     // A subscribed RESP2 client could not tell other replies from published messages.
     if session.protocol == Protocol::Resp2
@@ -87,6 +84,17 @@ pub(super) fn admit(
         return Err(Stop::Wait(Box::pin(platform::sleep_ms(CHECKPOINT_DELAY_MS))));
     }
     Ok(Admitted::Run)
+}
+
+/// A queued command is checked for the database that the commands before it will have selected.
+#[inline(never)]
+fn check_rights(node: &Node, session: &mut Session, call: &Call<'_>) -> CommandResult {
+    let selected = session.transaction.as_ref().and_then(|transaction| transaction.selected);
+    permission::check(node, session, &call.subject(selected.unwrap_or(session.database())), Place::Request)?;
+    if let (CommandId::Select, Some(transaction)) = (call.id, &mut session.transaction) {
+        transaction.selected = node.databases.parse_id(call.words[1]).ok().or(selected);
+    }
+    Ok(())
 }
 
 /// Whether the request must wait, because it is for a slot that this node is about to serve. The old master

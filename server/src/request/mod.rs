@@ -2,7 +2,7 @@
 //!
 //! | step | where |
 //! |---|---|
-//! | admitted: password, subscriptions, MULTI, pauses | `admission.rs` |
+//! | admitted: password and rights, subscriptions, MULTI, pauses | `admission.rs` |
 //! | may run: route, memory, disk, whether this node may write | `needs.rs` |
 //! | slots locked, still valid, called, blocked clients served, committed, told to others, gated | `under_locks.rs`, top to bottom |
 //! | counted, or refused, or taken back to be tried again | [`run_request`], `retry.rs` |

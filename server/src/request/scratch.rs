@@ -90,6 +90,22 @@ impl RunScratch {
         self.turn.clock.begin();
     }
 
+    /// Gives the client its user's newest rights. Once at the beginning of a turn is enough, because the
+    /// turn's requests were sent before that. `false`: the connection is to be closed.
+    #[inline]
+    pub fn follow_users(&self, node: &Node, session: &mut Session) -> bool {
+        let now_ns = self.turn.clock.now_ns;
+        session
+            .login
+            .set_in_doubt(node.cluster.as_ref().is_some_and(|cluster| !cluster.knew_users_at(now_ns)));
+        let ends_trial = session.login.is_on_trial() && node.is_sure_of_users();
+        let may_stay = session.follow_users(&node.users);
+        if ends_trial {
+            session.login.end_trial();
+        }
+        may_stay
+    }
+
     /// Whether the turn has lasted so long that the worker's other clients must get theirs.
     pub fn is_long(&self) -> bool {
         const TURN_NS_MAX: u64 = 2_000_000;
@@ -104,7 +120,7 @@ impl RunScratch {
     /// The limits for parsing the client's next request.
     pub fn request_limits(&mut self, session: &Session) -> Limits {
         let bulk_max = self.config.load().proto_max_bulk_len.min(ELEMENT_BYTES_MAX);
-        Limits { authenticated: session.authenticated, bulk_max }
+        Limits { authenticated: session.login.is_authenticated, bulk_max }
     }
 }
 

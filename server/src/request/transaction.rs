@@ -25,6 +25,7 @@ use crate::commands::hashes::{delete_some_expired_fields, has_expired_fields};
 use crate::config::Config;
 use crate::group_limit::GroupLimit;
 use crate::node::Node;
+use crate::permission::{self, Place};
 use crate::reply_gate::Output;
 use crate::resp::{Arguments, ReplyWriter};
 use crate::session::{QueuedCommand, Session, Transaction, Watching};
@@ -188,17 +189,21 @@ fn exec_queue(
     output: &mut Output,
     scratch: &mut RunScratch,
 ) -> Result<Outcome, Stop> {
-    if cluster::exec::is_cluster_only(node, queue) && session.watching.keys.is_empty() {
-        let reply = cluster::exec::run(node, session, queue, &scratch.rng);
-        let point = ReplyPoint { lsn: Lsn::ZERO, era: node.store.log().positions().era() };
-        return Ok(Outcome::later(reply, call.row(), point, false));
-    }
     let words: Vec<SmallVec<[&[u8]; 8]>> =
         queue.iter().map(|command| command.arguments.iter().map(|word| &**word).collect()).collect();
     let to_call =
         |(command, words): (&QueuedCommand, _)| Call::new(command.id, command.id.spec_for(words), words);
     let queued: SmallVec<[Call<'_>; 8]> =
         queue.iter().zip(words.iter().map(|words| &words[..])).map(to_call).collect();
+    let is_allowed = |call: &Call<'_>| session.login.user.check(&call.subject(session.database())).is_ok();
+    if cluster::exec::is_cluster_only(node, queue)
+        && session.watching.keys.is_empty()
+        && queued.iter().all(is_allowed)
+    {
+        let reply = cluster::exec::run(node, session, queue, &scratch.rng);
+        let point = ReplyPoint { lsn: Lsn::ZERO, era: node.store.log().positions().era() };
+        return Ok(Outcome::later(reply, call.row(), point, false));
+    }
     let request = Request { call, queued: &queued, needs: Needs::of_all(node, session, &queued, scratch)? };
     run_under_locks(node, session, request, output, scratch, |session, request, context, turn| {
         // Checked while the slots are locked, so that no watched key can change between this check and the
@@ -251,8 +256,10 @@ fn run_each<'c>(
             true => Err(CommandError::Text(
                 "ERR the transaction ran for longer than a replica may hold back its master's changes, a quarter of replica-lag-max".into(),
             )),
-            false => limit.check(node, context.data, call.spec, &config),
+            false if session.login.needs_no_check() => Ok(()),
+            false => permission::check(node, session, &call.subject(session.database()), Place::Exec),
         };
+        let may_run = may_run.and_then(|()| limit.check(node, context.data, call.spec, &config));
         let next = may_run.and_then(|()| run_call(node, session, call, context, Within::Group, turn));
         limit.count(context.data, call, &config);
         match next.and_then(|next| call.reply_at_once(&next, &mut context.reply).map(|()| next)) {

@@ -24,6 +24,7 @@ use crate::platform;
 use crate::resp::{Arguments, ReplyWriter};
 use crate::scripts::{CodeKind, KillTarget, Sha};
 use crate::session::Session;
+use crate::users::lines::STORED_KEY;
 
 fn text(text: &'static str) -> CommandError {
     CommandError::Text(text.into())
@@ -55,7 +56,7 @@ pub fn refresh(node: &Node) {
             lsn = lsn.max(held.newest_lsn());
             held.keyspace(DatabaseId::SYSTEM).for_each(|name, value, _| {
                 let ValueRef::String(kept) = value else { return };
-                if is_note(name) {
+                if is_note(name) || name == STORED_KEY {
                     return;
                 }
                 let name = String::from_utf8_lossy(name).into_owned();

@@ -30,7 +30,6 @@ use smallvec::SmallVec;
 use super::lua_stack::{push_string, string_at};
 use super::redis_call::RedisCalls;
 use super::{interrupt, numbers, values};
-use crate::resp::Protocol;
 
 /// Most bytes in the arguments of one command.
 const ARGUMENT_BYTES_MAX: usize = 512 << 20;
@@ -51,17 +50,11 @@ pub fn with_calls<R>(calls: &mut RedisCalls<'_, '_, '_>, work: impl FnOnce() -> 
     result
 }
 
-/// Sets the protocol of the replies that the running script gets (`redis.setresp`). `false`: no script is
-/// running.
-pub fn set_protocol(protocol: Protocol) -> bool {
-    let calls = CALLS.get();
-    if calls.is_null() {
-        return false;
-    }
-    // SAFETY: `with_calls` borrows the calls exclusively while the pointer is set, and no other reference to
-    // them is alive here.
-    unsafe { (*calls).protocol = protocol };
-    true
+/// Lends the running script's calls to `work`, which must not run Lua code. `None`: no script is running.
+pub fn of_running_script<R>(work: impl FnOnce(&mut RedisCalls<'_, '_, '_>) -> R) -> Option<R> {
+    // SAFETY: `with_calls` borrows the calls exclusively while the pointer is set. No other reference to them
+    // is alive here, and `work` makes none, because it runs no Lua code.
+    unsafe { CALLS.get().as_mut() }.map(work)
 }
 
 /// Adds `call`, `pcall` and `is_in_c` to the table `host`.

@@ -41,7 +41,7 @@ local redis = {
     REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
     REDIS_VERSION = host.version, REDIS_VERSION_NUM = host.version_number,
     sha1hex = host.sha1hex, log = host.log, call = host.call, pcall = host.pcall, setresp = host.setresp,
-    set_repl = host.set_repl,
+    set_repl = host.set_repl, acl_check_cmd = host.acl_check_cmd,
 }
 local function field(name)
     return function(...)
@@ -65,9 +65,6 @@ function redis.breakpoint()
     return false
 end
 function redis.debug() end
-function redis.acl_check_cmd(name)
-    return host.is_command(name)
-end
 
 -- With extreme arguments, some of Lua's functions in C crash the process or never end. So their arguments are checked first.
 local function unpacked(list, first, last)

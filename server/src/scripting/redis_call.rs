@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::dispatch::{Handler, is_unflagged_write};
 use crate::group_limit::GroupLimit;
 use crate::node::Node;
+use crate::permission::{self, Place};
 use crate::resp::{Arguments, Protocol, ReplyWriter};
 use crate::route::{self, Request};
 use crate::scripts::RunningScript;
@@ -116,6 +117,29 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         false
     }
 
+    /// `redis.acl_check_cmd`: whether the client's user may run the command.
+    ///
+    /// # Errors
+    /// The text of the error, when the words are no valid command.
+    pub fn is_allowed(&self, words: Arguments<'_>) -> Result<bool, &'static str> {
+        // The check cannot be interrupted.
+        if words.iter().map(|word| word.len()).sum::<usize>() > WRITTEN_BYTES_MAX {
+            return Err("ERR the arguments of a script's command take more than 512 MB");
+        }
+        let name = words.first().ok_or("ERR Please specify at least one argument for this redis lib call")?;
+        let id = CommandId::lookup(name).ok_or("ERR Invalid command passed to redis.acl_check_cmd()")?;
+        let (user, subject) = (
+            &self.session.login.user,
+            Call::new(id, id.spec_for(words), words).subject(self.session.database()),
+        );
+        // Scripts also ask with a command's name alone.
+        Ok(if subject.spec.accepts_arity(words.len()) {
+            user.check(&subject).is_ok()
+        } else {
+            user.has_command(&subject)
+        })
+    }
+
     /// Makes `text` the output. Always `false`, as [`Self::call`] for an error.
     pub fn refuse(&mut self, text: &str) -> bool {
         self.output.clear();
@@ -151,6 +175,14 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         let is_denied = spec.has(Flag::NoScript) && !self.node.scripts_may_call_all();
         if is_denied || matches!(handler, Handler::Transaction | Handler::Script(_) | Handler::Migrate) {
             return Err(text("ERR This Redis command is not allowed from script"));
+        }
+        if !self.session.login.needs_no_check() {
+            permission::check(
+                self.node,
+                self.session,
+                &call.subject(self.session.database()),
+                Place::Script,
+            )?;
         }
         if spec.has(Flag::Write) || spec.has(Flag::Pubsub) {
             self.written_bytes += call.bytes();

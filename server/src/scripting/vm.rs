@@ -17,7 +17,6 @@ use super::lua_calls::{self, Ended, KeptFunction};
 use super::lua_libraries::JsonSettings;
 use super::redis_call::RedisCalls;
 use super::{coroutines, interrupt, lua_libraries, patterns, values};
-use crate::command_table::CommandId;
 use crate::command_table::errors::CommandError;
 use crate::commands::context::CommandResult;
 use crate::function_libraries::{Library, ScriptFlags, is_valid_name, without_shebang};
@@ -375,12 +374,24 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>) -> mlua::Result<Table
             Value::Integer(3) => Protocol::Resp3,
             _ => return Err(refuse("ERR RESP version must be 2 or 3.")),
         };
-        match lua_calls::set_protocol(protocol) {
-            true => Ok(()),
-            false => Err(refuse("ERR redis.setresp can only be used while a script runs")),
-        }
+        lua_calls::of_running_script(|calls| calls.protocol = protocol)
+            .ok_or_else(|| refuse("ERR redis.setresp can only be used while a script runs"))
     };
     host.raw_set("setresp", lua.create_function(setresp)?)?;
+    let acl_check_cmd = move |lua: &Lua, words: MultiValue| {
+        let text = |word| {
+            lua.coerce_string(word)?
+                .ok_or_else(|| refuse("ERR Lua redis lib command arguments must be strings or integers"))
+        };
+        let words = words.into_iter().map(text).collect::<mlua::Result<Vec<_>>>()?;
+        let words: Vec<_> = words.iter().map(|word| word.as_bytes()).collect();
+        let words: Vec<&[u8]> = words.iter().map(|word| &**word).collect();
+        let is_allowed = lua_calls::of_running_script(|calls| calls.is_allowed(&words));
+        is_allowed
+            .unwrap_or(Err("ERR redis.acl_check_cmd can only be used while a script runs"))
+            .map_err(refuse)
+    };
+    host.raw_set("acl_check_cmd", lua.create_function(acl_check_cmd)?)?;
     // Every change is logged and replicated, whatever a script chooses here.
     let set_repl = move |lua: &Lua, words: MultiValue| {
         let Ok([flags]) = <[Value; 1]>::try_from(words.into_vec()) else {
@@ -428,8 +439,6 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>) -> mlua::Result<Table
     host.raw_set("only_at_load", lua.create_function(only_at_load)?)?;
     let kilobytes = |lua: &Lua, (): ()| Ok(lua.used_memory() as f64 / 1024.0);
     host.raw_set("kilobytes", lua.create_function(kilobytes)?)?;
-    let is_command = |_: &Lua, name: mlua::LuaString| Ok(CommandId::lookup(&name.as_bytes()).is_some());
-    host.raw_set("is_command", lua.create_function(is_command)?)?;
     lua_libraries::add_to(lua, &host, json_settings)?;
     Ok(host)
 }

@@ -104,6 +104,8 @@ pub enum Switch {
     HangsIgnored,
     /// The index of the images is believed although it is older than the directory's header.
     StaleIndexTrusted,
+    /// A node that is cut off goes on serving by the users that it knew last.
+    OldUsersTrusted,
 }
 
 /// Whether the rule is broken on this thread.

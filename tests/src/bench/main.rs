@@ -57,7 +57,7 @@ use crate::servers::{Launch, Server};
 static ALLOCATOR: holdfast_storage::Allocator = holdfast_storage::Allocator;
 
 fn main() -> ExitCode {
-    // The measured node runs from this very binary, so that one `cargo run --release` builds everything that
+    // The measured node runs from this very binary, so that one `cargo run` builds everything that
     // is needed.
     let mut arguments = std::env::args_os().skip(1).peekable();
     if arguments.peek().is_some_and(|first| first == servers::NODE_VERB) {

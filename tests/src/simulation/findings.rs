@@ -39,6 +39,8 @@ pub enum Finding {
     Panic,
     /// A process that runs on a copy of a node's directory was taken for the node, which lives.
     CopyTakesPart,
+    /// A node served data by a password that an answered change had taken away.
+    OldPassword,
 }
 
 impl Finding {
@@ -61,6 +63,7 @@ impl Finding {
             Self::LongWait => "a client waited for slots that move",
             Self::Panic => "something panicked in the simulation",
             Self::CopyTakesPart => "a copy takes part beside its node",
+            Self::OldPassword => "an old password opens a node",
         }
     }
 

@@ -27,7 +27,7 @@ const fn broken(switch: Switch, scene: Scene, seeds: u64, finding: Finding) -> S
 /// All rules whose breaking shows in runs of whole nodes. [`Switch::SequenceCheckSkipped`] shows only in the
 /// simulation of storage, and [`Switch::DeltaLeftOut`] only in `replication/tests/simulated_feed.rs`: this
 /// cluster is too small for it.
-pub const ALL: [Sabotage; 41] = [
+pub const ALL: [Sabotage; 42] = [
     broken(Switch::AckBeforeReplica, Scene::IsolatedMaster, 3, Finding::Acknowledged),
     broken(Switch::ShrinkBeforeCommit, Scene::IsolatedMaster, 6, Finding::Acknowledged),
     broken(Switch::LeaseIgnored, Scene::IsolatedMaster, 24, Finding::TwoMasters),
@@ -69,4 +69,5 @@ pub const ALL: [Sabotage; 41] = [
     broken(Switch::LastCopyLeaves, Scene::LastCopy, 12, Finding::Acknowledged),
     broken(Switch::HeldSlotsGivenUp, Scene::SlotsGivenUp, 12, Finding::Acknowledged),
     broken(Switch::HangsIgnored, Scene::HungMaster, 3, Finding::WritesHang),
+    broken(Switch::OldUsersTrusted, Scene::PasswordChanged, 3, Finding::OldPassword),
 ];

@@ -101,10 +101,13 @@ pub enum Scene {
     SlotsGivenUp,
     /// The workers of a master hang. It still answers all pings.
     HungMaster,
+    /// A password is changed while a master or a replica is cut off from the other nodes, but not from
+    /// clients.
+    PasswordChanged,
 }
 
 /// All scenes.
-pub const SCENES: [Scene; 30] = [
+pub const SCENES: [Scene; 31] = [
     Scene::IsolatedMaster,
     Scene::PatientClients,
     Scene::LoneMaster,
@@ -135,6 +138,7 @@ pub const SCENES: [Scene; 30] = [
     Scene::LastCopy,
     Scene::SlotsGivenUp,
     Scene::HungMaster,
+    Scene::PasswordChanged,
 ];
 
 impl Scene {
@@ -346,6 +350,7 @@ impl Simulation {
             Scene::LastCopy => self.reset_last_copy(master, replica)?,
             Scene::SlotsGivenUp => self.give_up_slots(master, other),
             Scene::HungMaster => self.hang(master)?,
+            Scene::PasswordChanged => self.change_password(master, replica)?,
             Scene::TruncationInCheckpoint => {
                 self.set_job_pause(master, Some(Duration::from_millis(400)));
                 self.set_isolated_from_nodes(master, true);

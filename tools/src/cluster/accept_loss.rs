@@ -10,6 +10,7 @@ use clap::Args;
 use holdfast_storage::platform::clock;
 
 use super::recover::confirm;
+use crate::login::Login;
 use crate::nodes::{NodeClient, NodeLine, parse_address};
 use crate::wal::time::utc;
 
@@ -24,9 +25,8 @@ pub struct AcceptLossArguments {
     /// The node that is left and is to lead its shard
     #[arg(value_name = "HOST:PORT")]
     node: String,
-    /// The nodes' password; better given in HOLDFAST_PASSWORD
-    #[arg(long, short = 'a', env = "HOLDFAST_PASSWORD", hide_env_values = true)]
-    password: Option<String>,
+    #[command(flatten)]
+    login: Login,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -42,8 +42,8 @@ pub fn accept_loss(
     out: &mut dyn Write,
 ) -> Result<()> {
     let (host, port) = parse_address(&arguments.node)?;
-    let password = arguments.password.as_deref();
-    let mut node = NodeClient::connect(&host, port, password)?;
+    let login = &arguments.login;
+    let mut node = NodeClient::connect(&host, port, login)?;
     node.set_answer_timeout(ANSWER_TIMEOUT)?;
     let fields = node.fields(&COMMAND[..4])?;
     let newest_ms: u64 = fields
@@ -60,7 +60,7 @@ pub fn accept_loss(
         master.slots.join(" "),
         utc(newest_ms)
     )?;
-    let heard_ms = if master.id == own.id { None } else { last_heard_ms(&nodes, &master.id, password) };
+    let heard_ms = if master.id == own.id { None } else { last_heard_ms(&nodes, &master.id, login) };
     let (until_ms, what) = match heard_ms {
         Some(at_ms) => (at_ms, format!("{} was last heard at {}", master.address(), utc(at_ms))),
         None => (clock::wall_clock_ms(), "it is not known when its master was last heard".to_owned()),
@@ -82,10 +82,10 @@ pub fn accept_loss(
 }
 
 /// When any node that answers last heard from this one.
-fn last_heard_ms(nodes: &[NodeLine], lost: &str, password: Option<&str>) -> Option<u64> {
+fn last_heard_ms(nodes: &[NodeLine], lost: &str, login: &Login) -> Option<u64> {
     let heard = |line: &NodeLine| -> Option<u64> {
         let mut node =
-            NodeClient::connect_within(Duration::from_secs(1), &line.host, line.port, password).ok()?;
+            NodeClient::connect_within(Duration::from_secs(1), &line.host, line.port, login).ok()?;
         let text: String = node.call(&["CLUSTER", "NODES"]).ok()?;
         let pong = text.lines().find(|line| line.starts_with(lost))?.split(' ').nth(5)?.parse().ok()?;
         Some(pong).filter(|pong| *pong > 0)

@@ -12,6 +12,7 @@ use clap::Args;
 use holdfast_cluster::slot_plan::{self, Move};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
+use crate::login::Login;
 use crate::nodes::{NodeClient, NodeLine};
 use crate::status::{ClusterState, master_for};
 
@@ -35,9 +36,8 @@ pub struct ClusterAddress {
     /// Data port of that node
     #[arg(long, short, default_value_t = 7000)]
     port: u16,
-    /// The nodes' password; better given in HOLDFAST_PASSWORD
-    #[arg(long, short = 'a', env = "HOLDFAST_PASSWORD", hide_env_values = true)]
-    password: Option<String>,
+    #[command(flatten)]
+    login: Login,
 }
 
 /// Arguments of `holdfast cluster rebalance`.
@@ -113,7 +113,9 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
     let AddArguments { cluster, node, replica } = arguments;
     let (host, port) = node.rsplit_once(':').with_context(|| format!("{node:?} is not HOST:PORT"))?;
     let port: u16 = port.parse().with_context(|| format!("{node:?} is not HOST:PORT"))?;
-    let mut new = NodeClient::connect(host, port, cluster.password.as_deref())?;
+    let mut new = NodeClient::connect(host, port, &cluster.login).context(
+        "the new node must run, and have the same login in its own files (requirepass, or a `user` line)",
+    )?;
     let id: String = new.call(&["CLUSTER", "MYID"])?;
     let mut known = connect(cluster)?;
     let is_member = |known: &mut NodeClient| -> Result<bool> {
@@ -153,7 +155,7 @@ fn follow_a_master(
     id: &str,
     out: &mut dyn Write,
 ) -> Result<()> {
-    let state = ClusterState::ask(&cluster.host, cluster.port, cluster.password.as_deref())?;
+    let state = ClusterState::ask(&cluster.host, cluster.port, &cluster.login)?;
     let machine = state.nodes.iter().find(|node| node.id == id).map(|node| node.machine.as_str());
     let machine = machine.context("the new node has left the cluster again; its log says why")?;
     let master = master_for(&state.nodes, machine).context("no master with slots answers")?;
@@ -184,7 +186,7 @@ pub fn drain(arguments: &DrainArguments, out: &mut dyn Write) -> Result<()> {
 }
 
 fn connect(cluster: &ClusterAddress) -> Result<NodeClient> {
-    NodeClient::connect(&cluster.host, cluster.port, cluster.password.as_deref())
+    NodeClient::connect(&cluster.host, cluster.port, &cluster.login)
 }
 
 fn balance(
@@ -211,7 +213,7 @@ fn balance(
         .with_style(style.expect("the template is valid"));
     for one in &moves {
         let (from, to) = (&masters[one.from], &masters[one.to]);
-        let mut source = NodeClient::connect(&from.node.host, from.node.port, cluster.password.as_deref())?;
+        let mut source = NodeClient::connect(&from.node.host, from.node.port, &cluster.login)?;
         for slots in one.slots.chunks(SLOTS_AT_ONCE) {
             bar.set_message(format!("({} → {})", from.address(), to.address()));
             move_slots(&mut source, &to.node.id, slots)

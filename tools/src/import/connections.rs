@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use anyhow::{Context as _, Result};
-use redis::cluster::{ClusterClient, ClusterConnection, cluster_pipe};
+use redis::cluster::{ClusterConnection, cluster_pipe};
 use redis::{Cmd, FromRedisValue, RedisError, RedisResult, ServerError, Value, cmd};
 
+use crate::login::Login;
 use crate::nodes::{NodeClient, address_text, parse_address};
 
 /// What it means that a command on the target has failed.
@@ -19,7 +20,7 @@ pub(super) enum Connection {
 }
 
 impl Connection {
-    pub(super) fn connect(address: &str, password: Option<&str>, database: i64) -> Result<Self> {
+    pub(super) fn connect(address: &str, login: &Login, database: i64) -> Result<Self> {
         let (host, port) = parse_address(address)?;
         let cannot = || {
             format!(
@@ -27,15 +28,12 @@ impl Connection {
                  cluster has)"
             )
         };
-        if !NodeClient::connect(&host, port, password)?.is_in_cluster_mode()? {
-            let mut connection = connect(&host, port, password)?;
+        if !NodeClient::connect(&host, port, login)?.is_in_cluster_mode()? {
+            let mut connection = connect(&host, port, login)?;
             cmd("SELECT").arg(database).query::<()>(&mut connection).with_context(cannot)?;
             return Ok(Self::Alone(connection));
         }
-        let mut builder = ClusterClient::builder([(host, port)]).database_id(database);
-        if let Some(password) = password {
-            builder = builder.password(password);
-        }
+        let builder = login.cluster_client(address)?.database_id(database);
         let connection = builder.build().with_context(cannot)?.get_connection().with_context(cannot)?;
         Ok(Self::Cluster(Box::new(connection)))
     }
@@ -60,11 +58,11 @@ impl Connection {
 }
 
 /// The longest argument in bytes that all of these nodes take (`proto-max-bulk-len`).
-pub(super) fn longest_argument(nodes: &[(String, u16)], password: Option<&str>) -> usize {
+pub(super) fn longest_argument(nodes: &[(String, u16)], login: &Login) -> usize {
     // Redis's default. It also holds for a node that does not show its configuration.
     const USUAL: usize = 512 << 20;
     let of_node = |(host, port): &(String, u16)| -> Option<usize> {
-        let mut node = NodeClient::connect(host, *port, password).ok()?;
+        let mut node = NodeClient::connect(host, *port, login).ok()?;
         let answer: Vec<String> = node.call(&["CONFIG", "GET", "proto-max-bulk-len"]).ok()?;
         answer.get(1)?.parse().ok()
     };
@@ -74,35 +72,33 @@ pub(super) fn longest_argument(nodes: &[(String, u16)], password: Option<&str>) 
 /// The lone node, or the cluster, that gets the keys.
 pub(super) struct Target {
     address: String,
-    pub(super) password: Option<String>,
+    pub(super) login: Login,
     /// The nodes that have keys.
     pub(super) masters: Vec<(String, u16)>,
     databases: BTreeMap<i64, Connection>,
 }
 
 impl Target {
-    pub(super) fn new(address: &str, password: Option<&str>, masters: Vec<(String, u16)>) -> Self {
-        let (address, password) = (address.to_owned(), password.map(str::to_owned));
-        Self { address, password, masters, databases: BTreeMap::new() }
+    pub(super) fn new(address: &str, login: &Login, masters: Vec<(String, u16)>) -> Self {
+        let (address, login) = (address.to_owned(), login.clone());
+        Self { address, login, masters, databases: BTreeMap::new() }
     }
 
     /// A connection to this database.
     pub(super) fn database(&mut self, number: i64) -> Result<&mut Connection> {
         Ok(match self.databases.entry(number) {
             Entry::Occupied(connected) => connected.into_mut(),
-            Entry::Vacant(new) => {
-                new.insert(Connection::connect(&self.address, self.password.as_deref(), number)?)
-            }
+            Entry::Vacant(new) => new.insert(Connection::connect(&self.address, &self.login, number)?),
         })
     }
 }
 
-fn connect(host: &str, port: u16, password: Option<&str>) -> Result<redis::Connection> {
+fn connect(host: &str, port: u16, login: &Login) -> Result<redis::Connection> {
     let cannot = || format!("cannot connect to {}", address_text(host, port));
-    let client = redis::Client::open((host, port)).with_context(cannot)?;
+    let client = login.client(&address_text(host, port)).with_context(cannot)?;
     let mut connection = client.get_connection().with_context(cannot)?;
-    if let Some(password) = password {
-        cmd("AUTH").arg(password).query::<()>(&mut connection).with_context(cannot)?;
+    if let Some(words) = login.auth_command() {
+        cmd(words[0]).arg(&words[1..]).query::<()>(&mut connection).with_context(cannot)?;
     }
     Ok(connection)
 }
@@ -143,8 +139,8 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) fn connect(host: &str, port: u16, password: Option<&str>, is_alone: bool) -> Result<Self> {
-        let connection = connect(host, port, password)?;
+    pub(super) fn connect(host: &str, port: u16, login: &Login, is_alone: bool) -> Result<Self> {
+        let connection = connect(host, port, login)?;
         Ok(Self { connection, address: address_text(host, port), is_alone, refusal: None })
     }
 

@@ -100,7 +100,7 @@ impl Listed {
     fn in_target(target: &Target) -> Result<Self> {
         let mut listed = Self::default();
         for (host, port) in &target.masters {
-            let mut node = NodeClient::connect(host, *port, target.password.as_deref())?;
+            let mut node = NodeClient::connect(host, *port, &target.login)?;
             listed.add(|cursor| node.call(&["HF.ZPARTS", "LIST", &cursor.to_string()]))?;
         }
         Ok(listed)

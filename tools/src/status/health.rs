@@ -12,6 +12,7 @@ use super::report::{
     Figures, LACKS_WRITES, NOT_PROMOTED, Node, OTHER_PASSWORD, Problem, Shard, TOO_FEW_REPLICAS,
 };
 use super::safety;
+use crate::login::Login;
 use crate::nodes::{NodeClient, NodeLine};
 
 /// State of a replica that takes the place of its master.
@@ -60,8 +61,8 @@ impl ClusterState {
     ///
     /// # Errors
     /// When that node does not answer.
-    pub fn ask(host: &str, port: u16, password: Option<&str>) -> Result<Self> {
-        let mut entry = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, password)?;
+    pub fn ask(host: &str, port: u16, login: &Login) -> Result<Self> {
+        let mut entry = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, login)?;
         let info = entry.fields(&["CLUSTER", "INFO"])?;
         let is_copy =
             info.get("cluster_down_reason").is_some_and(|reason| reason == Cause::CopyOfNode.name());
@@ -69,9 +70,11 @@ impl ClusterState {
             !is_copy,
             "{host}:{port} runs on a copy of a node's directory, and takes part in nothing: ask another node"
         );
+        // A user without the right to ask this would find all nodes dead.
+        entry.fields(&["INFO", "cluster"])?;
         let lines = entry.cluster_nodes()?;
         let answers: Vec<Result<Fields>> = std::thread::scope(|scope| {
-            let asked: Vec<_> = lines.iter().map(|line| scope.spawn(|| ask_node(line, password))).collect();
+            let asked: Vec<_> = lines.iter().map(|line| scope.spawn(|| ask_node(line, login))).collect();
             let answers = asked.into_iter().map(|asked| asked.join());
             answers.map(|answer| answer.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer")))).collect()
         });
@@ -184,9 +187,9 @@ impl ClusterState {
     }
 }
 
-fn ask_node(line: &NodeLine, password: Option<&str>) -> Result<Fields> {
+fn ask_node(line: &NodeLine, login: &Login) -> Result<Fields> {
     let deadline = Instant::now() + ANSWER_TIMEOUT;
-    let mut client = NodeClient::connect_within(ANSWER_TIMEOUT, &line.host, line.port, password)?;
+    let mut client = NodeClient::connect_within(ANSWER_TIMEOUT, &line.host, line.port, login)?;
     // A node whose disk was lost starts empty at its old address.
     ensure!(client.call::<String>(&["CLUSTER", "MYID"])? == line.id, ANOTHER_NODE);
     let mut all = Fields::new();

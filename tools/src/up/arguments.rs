@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use crate::login::Login;
+
 /// Arguments of `holdfast up`.
 #[derive(Args)]
 pub struct UpArguments {
@@ -25,6 +27,8 @@ pub struct UpArguments {
     /// Leave the cluster running in the background
     #[arg(long)]
     pub(super) detach: bool,
+    #[command(flatten)]
+    pub(super) login: Login,
     /// Options for every node, as holdfast server takes them: -- --appendfsync always. The next up uses them
     /// again, unless it is given others
     #[arg(last = true)]
@@ -37,4 +41,6 @@ pub struct DownArguments {
     /// Directory with the nodes' data
     #[arg(long, short, default_value = "data")]
     pub(super) dir: PathBuf,
+    #[command(flatten)]
+    pub(super) login: Login,
 }

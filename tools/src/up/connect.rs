@@ -4,13 +4,19 @@ use std::sync::OnceLock;
 
 use anyhow::Result;
 
+use crate::login::Login;
 use crate::nodes::NodeClient;
 
-/// The nodes' password, if their options have one.
-pub(super) static PASSWORD: OnceLock<Option<String>> = OnceLock::new();
+static LOGIN: OnceLock<Login> = OnceLock::new();
+
+/// Logs in as given, or else with the nodes' `requirepass`.
+pub(super) fn set_login(given: &Login, requirepass: Option<String>) {
+    let password = given.password.clone().or(requirepass.filter(|_| given.user.is_none()));
+    LOGIN.get_or_init(|| Login { password, ..given.clone() });
+}
 
 pub(super) fn connect(host: &str, port: u16) -> Result<NodeClient> {
-    NodeClient::connect(host, port, PASSWORD.get().and_then(Option::as_deref))
+    NodeClient::connect(host, port, LOGIN.get().unwrap_or(&Login::default()))
 }
 
 /// Whether the node on this port knows other nodes.

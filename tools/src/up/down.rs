@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::arguments::DownArguments;
 use super::cluster_file::LocalClusterConfig;
-use super::connect::PASSWORD;
+use super::connect::set_login;
 use super::options::kept_password;
 use super::processes::{TIMEOUT, ask_all_to_stop, is_our_node, running_node, terminate};
 use crate::print::{counted, print_line};
@@ -21,7 +21,7 @@ pub fn down(arguments: &DownArguments) -> Result<()> {
         .with_context(|| format!("{} holds no cluster (no cluster.json)", dir.display()))?;
     let running: Vec<(u16, u32)> =
         config.ports().filter_map(|port| Some((port, running_node(dir, port)?))).collect();
-    PASSWORD.get_or_init(|| kept_password(dir));
+    set_login(&arguments.login, kept_password(dir));
     ask_all_to_stop(&config.host, &running);
     for &(port, pid) in &running {
         if is_our_node(pid, port) {

@@ -31,7 +31,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 use crate::print::print_line;
 use cluster_file::config_for;
-use connect::{PASSWORD, is_member};
+use connect::{is_member, set_login};
 use forming::{form, wait_until_serves};
 use interrupt::{INTERRUPTED, handle_interrupt};
 use options::{keep_options, options, password, secret};
@@ -101,7 +101,7 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     handle_interrupt()?;
     let options = options(arguments)?;
     let configuration = secret(&arguments.dir)? + &options;
-    PASSWORD.get_or_init(|| password(&configuration));
+    set_login(&arguments.login, password(&configuration));
     let progress = Progress::new();
     let mut cluster = LocalCluster { nodes: Vec::new(), unanswering: Vec::new(), detached: false };
     for &port in &ports {

@@ -34,6 +34,9 @@ pub(super) fn secret(dir: &Path) -> Result<String> {
 /// Keeps the nodes' options for the next start. Only this user can read them.
 pub(super) fn keep_options(dir: &Path, options: &str) -> Result<()> {
     let path = dir.join(OPTIONS);
+    // That is for one start. At the next one it would open the nodes again.
+    let options: String =
+        options.split_inclusive('\n').filter(|line| !line.starts_with("users-from-file")).collect();
     replace_file(&path, options.as_bytes()).with_context(|| format!("cannot write {}", path.display()))
 }
 

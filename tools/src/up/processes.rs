@@ -129,12 +129,14 @@ impl LocalNode {
         loop {
             self.check_alive()?;
             check_interrupted()?;
-            let answered = connect(host, self.port).and_then(|mut node| node.call::<String>(&["PING"]));
+            let answered =
+                connect(host, self.port).and_then(|mut node| node.call::<String>(&["INFO", "cluster"]));
             let Err(error) = answered else { return Ok(()) };
             let text = format!("{error:#}");
+            ensure!(!text.contains("NOPERM"), "{text}: give --user with all rights");
             ensure!(
                 !["NOAUTH", "WRONGPASS"].into_iter().any(|code| text.contains(code)),
-                "the node on port {} needs a password: add it at the end, as -- --requirepass PASSWORD",
+                "the node on port {} needs a password: add it at the end, as -- --requirepass PASSWORD. If users were set with ACL, give --user and --password",
                 self.port
             );
             if error_line.is_none() {

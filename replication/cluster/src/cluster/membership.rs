@@ -82,6 +82,7 @@ impl Cluster {
         let unknown =
             AskError::NotMade(ProposalError::OutcomeUnknown("this node was reset meanwhile".into()));
         out.answers.extend(self.proposed_for.values().map(|ticket| (*ticket, Err(unknown.clone()))));
+        self.fail_users_waits(out);
         *self = Self::new(node, self.myself.clone(), self.settings, registry, self.rng.next_u64());
         (self.started_ms, self.starting_since_ms) = (Some(now_ms), Some(now_ms));
         self.report_role(now_ms, out);

@@ -9,6 +9,7 @@ use crate::events::Event;
 use crate::interface::Outputs;
 use crate::orders::{Done, Job, Order, Work};
 use crate::under_way::Goal;
+use crate::users_lease::UsersWait;
 
 impl Cluster {
     pub(super) fn on_ask(&mut self, now_ms: u64, ticket: Ticket, ask: Ask, out: &mut Outputs) {
@@ -20,6 +21,9 @@ impl Cluster {
             Ask::Reset { hard } => Goal::Reset { hard },
             Ask::LeaveInSyncSet => Goal::LeaveInSyncSet,
             Ask::PassVoteOn => Goal::PassVoteOn,
+            Ask::AwaitUsers { version } => {
+                return self.users_waits.push(UsersWait::new(ticket, version, now_ms));
+            }
             Ask::Change(change) => return self.propose_for(Some(ticket), change, out),
             Ask::Meet(_) if self.joining.has_failed() => {
                 return out.answer(Some(ticket), Err(Refusal::Joining.into()));

@@ -92,15 +92,17 @@ impl Cluster {
         let sender = header.sender;
         let registry = self.registry.clone();
         let detector = detector(&registry, self, now_ms);
+        self.users_lease.on_header(header);
+        if let Body::Ping(reports) | Body::Pong(reports) = &body {
+            self.users_waits.iter_mut().for_each(|wait| wait.on_gossip(header, reports, now_ms));
+        }
         match body {
             Body::Ping(reports) => {
                 self.on_reports(&detector, sender, &reports, out);
                 self.send_pong(now_ms, header, ReportScope::for_answer_to(&reports), out);
             }
             Body::Pong(reports) => {
-                if let Some(token) = header.grants {
-                    self.on_grant(now_ms, sender, token);
-                }
+                self.on_grants(now_ms, header);
                 if detector.on_pong(&mut self.table, sender) {
                     self.routes_are_stale = true;
                     out.events.push(Event::AnswersAgain(sender));

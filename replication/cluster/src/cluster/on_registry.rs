@@ -43,6 +43,7 @@ impl Cluster {
             self.lease.carry(&detector(&before, self, now_ms), &self.table);
         }
         self.table.follow(&registry, self.me, now_ms);
+        self.follow_users(now_ms, &before, out);
         let met = self.joining.follow(&before, &registry, self.me);
         out.events.extend(met.into_iter().map(|target| Event::Met { target }));
         self.routes_are_stale = true;

@@ -40,7 +40,7 @@ impl Driver {
         store: Arc<Store>,
         callbacks: ServerCallbacks,
     ) -> Result<(Self, Handle), StartError> {
-        let ServerCallbacks { hold_writes, deliver, accept_server } = callbacks;
+        let ServerCallbacks { hold_writes, deliver, accept_server, follow_users } = callbacks;
         if store.log().epoch() >= standalone::FIRST_STANDALONE_EPOCH {
             return Err(StartError::StandaloneDirectory);
         }
@@ -71,6 +71,7 @@ impl Driver {
         let cluster =
             Cluster::new(store.node_id(), myself, config.settings, as_the_core_sees(registry.clone()), seed);
         (config.on_view)(cluster.view());
+        follow_users(&registry.users);
         let status = Status::new(cluster.view().clone());
 
         let node_timeout_ms = config.settings.node_timeout_ms;
@@ -132,6 +133,7 @@ impl Driver {
             stream,
             done,
             services,
+            follow_users,
             task_results,
             result_sender,
             remembered_logs: remembered_logs::open(metadata),

@@ -15,7 +15,7 @@ use crate::commands::context::{DataContext, Next, NodeContext};
 use crate::node::Node;
 use crate::platform;
 use crate::resp::ReplyWriter;
-use crate::session::{QueuedCommand, Session};
+use crate::session::{Login, QueuedCommand, Session};
 
 /// A command's reply. It is known at once, or when the metadata group has decided.
 enum Part {
@@ -49,7 +49,7 @@ pub fn run(
     let queue: Vec<Vec<Box<[u8]>>> = queue.iter().map(|command| command.arguments.clone()).collect();
     Box::pin(async move {
         // These commands use only the client's protocol.
-        let mut session = Session::new(info, true);
+        let mut session = Session::new(info, Login::of_node());
         session.protocol = protocol;
         let mut all = Vec::new();
         ReplyWriter::new(&mut all, protocol).array(queue.len());

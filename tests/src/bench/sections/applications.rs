@@ -144,7 +144,8 @@ pub fn hand_over_us(context: &SectionContext<'_>, server: &Server) -> Result<f64
     let mut times = Vec::new();
     for _ in 0..context.count(5_000) {
         waits.send(&["BLPOP", "queue", "0"])?;
-        // Not INFO: in holdfast it visits all slots, and would leave the processor's caches cold for the push.
+        // Not INFO: in holdfast it visits all slots, and would leave the processor's caches cold for the
+        // push.
         while !looks.try_call(&["CLIENT", "LIST"])?.text().contains("flags=b") {}
         let began = Instant::now();
         pushes.send(&["RPUSH", "queue", "job"])?;

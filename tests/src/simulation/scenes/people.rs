@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use super::super::connection::Connection;
 use super::super::directories::Original;
 use super::super::faults::Fault;
+use super::super::findings::Finding;
 use super::super::half_deaths::HalfDeath;
 use super::super::run::Simulation;
+use crate::client::Reply;
 
 /// How soon every node must be back in its shard.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
@@ -66,6 +69,44 @@ impl Simulation {
             self.send_command(other, &format!("CLUSTER ADDSLOTSRANGE {first} {last}"));
         }
         self.run_for_a_moment(1000..3000);
+    }
+
+    /// Cuts one of two nodes off, changes a password at the other one, and tries the old password at every
+    /// node.
+    pub(super) fn change_password(&mut self, master: usize, replica: usize) -> Result<(), String> {
+        const PATIENCE: Duration = Duration::from_secs(30);
+        let (cut_off, asked) = if self.rng.bool() { (master, replica) } else { (replica, master) };
+        self.ask(asked, "ACL SETUSER app on >old ~* +@all")?;
+        self.set_cut_from_nodes(cut_off, true);
+        self.run_for_a_moment(1..4000);
+        let (address, all) = (self.nodes[asked].address(), self.addresses());
+        let opened = self.run_as_operator(2 * PATIENCE, async move {
+            let mut operator = Connection::open(address, PATIENCE).await?;
+            while !operator.call(&["ACL", "SETUSER", "app", "resetpass", ">new"]).await?.is_ok() {}
+            for address in all {
+                let mut thief = Connection::open(address, PATIENCE).await?;
+                if thief.call(&["AUTH", "app", "old"]).await?.is_ok()
+                    && !matches!(thief.call(&["DBSIZE"]).await?, Reply::Error(_))
+                {
+                    return Ok(Some(address));
+                }
+            }
+            std::io::Result::Ok(None)
+        });
+        self.set_cut_from_nodes(cut_off, false);
+        match opened {
+            Some(Ok(None)) => Ok(()),
+            Some(Ok(Some(address))) => Err(format!("{}: {address}", Finding::OldPassword)),
+            failed => Err(format!("the password was not changed and tried: {failed:?}")),
+        }
+    }
+
+    fn set_cut_from_nodes(&mut self, node: usize, is_cut: bool) {
+        let names: Vec<String> = self.nodes.iter().map(|node| node.name.clone()).collect();
+        for other in names.iter().filter(|other| **other != names[node]) {
+            self.set_cut(&names[node], other, is_cut);
+            self.set_cut(other, &names[node], is_cut);
+        }
     }
 
     /// Lets the workers of a master hang until its slots must be served again.

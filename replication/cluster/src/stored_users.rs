@@ -1,0 +1,55 @@
+//! The cluster's users, as the registry holds them. Their rules are text that only the server understands.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::sync::Arc;
+
+/// The rules of each user, by its name.
+pub type UserRules = BTreeMap<String, String>;
+
+/// The users that all nodes go by.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct StoredUsers {
+    /// How often they were changed. While it is 0, each node goes by its own configuration.
+    pub version: u64,
+    /// Their rules.
+    pub rules: Arc<UserRules>,
+}
+
+/// A change of some users.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct UsersChange {
+    /// The version that the proposer saw. The change is void if there is another one by now.
+    pub based_on: u64,
+    /// The new rules of each user that changes; `None` deletes it.
+    pub users: BTreeMap<String, Option<String>>,
+}
+
+impl StoredUsers {
+    /// The change after which there are exactly the users of `wanted`.
+    pub fn change_to(&self, wanted: &UserRules) -> UsersChange {
+        let deleted = self.rules.keys().filter(|name| !wanted.contains_key(*name)).map(|name| (name, None));
+        let changed = wanted.iter().filter(|(name, rules)| self.rules.get(*name) != Some(rules));
+        let users = deleted.chain(changed.map(|(name, rules)| (name, Some(rules.clone()))));
+        UsersChange {
+            based_on: self.version,
+            users: users.map(|(name, rules)| (name.clone(), rules)).collect(),
+        }
+    }
+
+    /// Makes a change, unless it is based on another version. Returns whether it was not.
+    pub(crate) fn apply(&mut self, change: &UsersChange) -> bool {
+        if change.based_on != self.version {
+            return false;
+        }
+        let all = Arc::make_mut(&mut self.rules);
+        for (name, rules) in &change.users {
+            match rules {
+                Some(rules) => all.insert(name.clone(), rules.clone()),
+                None => all.remove(name),
+            };
+        }
+        self.version += 1;
+        true
+    }
+}

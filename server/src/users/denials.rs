@@ -1,0 +1,82 @@
+//! The commands and logins that this node has refused last (ACL LOG).
+
+use std::collections::VecDeque;
+
+use parking_lot::Mutex;
+
+/// The same refusal within this time is counted in one entry, if that is among the newest few.
+const SAME_WITHIN_MS: u64 = 60_000;
+const SAME_AMONG: usize = 10;
+/// Most bytes that are kept of a key, a channel or a name. Strangers choose these.
+const TEXT_BYTES_MAX: usize = 1024;
+
+/// What was refused, to whom.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Refused {
+    /// `command`, `key`, `channel`, `database` or `auth`.
+    pub reason: &'static str,
+    /// `toplevel`, `multi` or `lua`.
+    pub context: &'static str,
+    /// The name of what the user lacks.
+    pub object: Vec<u8>,
+    /// The user's name.
+    pub user: Vec<u8>,
+}
+
+/// The part of a name that is kept.
+pub fn cut(text: &[u8]) -> Vec<u8> {
+    text[..text.len().min(TEXT_BYTES_MAX)].to_vec()
+}
+
+/// An entry of ACL LOG.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// What was refused.
+    pub refused: Refused,
+    /// Counted from 0 since the start.
+    pub id: u64,
+    /// How often.
+    pub count: u64,
+    /// When first, wall clock, ms.
+    pub first_ms: u64,
+    /// When last.
+    pub last_ms: u64,
+    /// The client of the last time, as a line of CLIENT LIST.
+    pub client: Vec<u8>,
+}
+
+/// The entries, newest first, and the next id.
+#[derive(Default)]
+pub struct Denials(Mutex<(VecDeque<Entry>, u64)>);
+
+impl Denials {
+    /// Notes a refusal, and keeps at most `length_max` entries.
+    pub fn add(&self, refused: Refused, client: &str, now_ms: u64, length_max: usize) {
+        let (entries, next_id) = &mut *self.0.lock();
+        let is_same = |entry: &Entry| {
+            entry.refused == refused && now_ms.saturating_sub(entry.last_ms) <= SAME_WITHIN_MS
+        };
+        let same = entries.iter().take(SAME_AMONG).position(is_same).and_then(|index| entries.remove(index));
+        let entry = same.unwrap_or_else(|| {
+            *next_id += 1;
+            Entry { refused, id: *next_id - 1, count: 0, first_ms: now_ms, last_ms: 0, client: Vec::new() }
+        });
+        entries.push_front(Entry {
+            count: entry.count + 1,
+            last_ms: now_ms,
+            client: cut(client.as_bytes()),
+            ..entry
+        });
+        entries.truncate(length_max);
+    }
+
+    /// The newest entries.
+    pub fn newest(&self, count: usize) -> Vec<Entry> {
+        self.0.lock().0.iter().take(count).cloned().collect()
+    }
+
+    /// ACL LOG RESET.
+    pub fn clear(&self) {
+        self.0.lock().0.clear();
+    }
+}

@@ -1,0 +1,225 @@
+//! A user: whether it may log in, with which passwords, and its selectors.
+
+use std::sync::Arc;
+
+use ring::digest::{SHA256, digest};
+use subtle::ConstantTimeEq;
+
+use super::selector::{RuleError, SYNTAX, Selector};
+
+/// The user that a client is until it logs in as another one.
+pub const DEFAULT: &str = "default";
+
+/// Most rules at once, and most bytes of them. Applying each takes time for all that are there.
+const RULES_MAX: usize = 4096;
+const RULES_BYTES_MAX: usize = 128 << 10;
+
+/// The SHA-256 of a password, in hexadecimal digits. Only that is kept, as in Redis.
+pub fn hash_of(password: &[u8]) -> String {
+    digest(&SHA256, password).as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+}
+
+/// A user.
+#[derive(Clone, Debug)]
+pub struct User {
+    /// Its name.
+    pub name: Arc<str>,
+    is_on: bool,
+    needs_no_password: bool,
+    /// It has no effect, because payloads are always checked.
+    skips_sanitizing: bool,
+    /// The hashes of its passwords.
+    pub passwords: Vec<String>,
+    /// The selector without parentheses, then the others.
+    pub selectors: Vec<Selector>,
+    has_all_rights: bool,
+}
+
+impl User {
+    /// A user that is switched off and may do nothing.
+    pub fn new(name: &str, has_all_channels: bool) -> Self {
+        Self {
+            name: name.into(),
+            is_on: false,
+            needs_no_password: false,
+            skips_sanitizing: false,
+            passwords: Vec::new(),
+            selectors: vec![Selector::new(has_all_channels)],
+            has_all_rights: false,
+        }
+    }
+
+    /// The user `default` as `requirepass` makes it: it has all rights.
+    pub fn of_password(requirepass: &str) -> Self {
+        let login = if requirepass.is_empty() {
+            "nopass".to_owned()
+        } else {
+            format!("#{}", hash_of(requirepass.as_bytes()))
+        };
+        Self::of_text(DEFAULT, &format!("on {login} ~* &* +@all")).expect("valid rules")
+    }
+
+    /// The user that [`Self::text`] describes.
+    ///
+    /// # Errors
+    /// As [`Self::with`].
+    pub fn of_text(name: &str, text: &str) -> Result<Self, String> {
+        Self::new(name, false).applied(&text.split(' ').map(str::as_bytes).collect::<Vec<_>>(), false)
+    }
+
+    /// Checks the name of a new user.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn check_name(name: &[u8]) -> Result<&str, &'static str> {
+        match str::from_utf8(name) {
+            Ok("") | Err(_) => Err("Usernames must be UTF-8, and not empty"),
+            Ok(name) if name.contains(|letter: char| letter.is_whitespace() || letter == '\0') => {
+                Err("Usernames can't contain spaces or null characters")
+            }
+            Ok(name) => Ok(name),
+        }
+    }
+
+    /// This user after some rules. `has_all_channels` is what new selectors, and `reset`, begin with.
+    ///
+    /// # Errors
+    /// The first rule that is refused, and why, in Redis's words.
+    pub fn with(self, rules: &[&[u8]], has_all_channels: bool) -> Result<Self, String> {
+        let user = self.applied(rules, has_all_channels)?;
+        // The text is what is stored. It must not mean something else, as after `(~a) +get)`.
+        let text = user.text();
+        match Self::of_text(&user.name, &text) {
+            Ok(again) if again.text() == text && again.selectors.len() == user.selectors.len() => Ok(user),
+            Err(why) if why.starts_with("A user has") => Err(why),
+            _ => Err("A pattern within a selector must not end with a parenthesis".to_owned()),
+        }
+    }
+
+    fn applied(mut self, rules: &[&[u8]], has_all_channels: bool) -> Result<Self, String> {
+        let spaces = |rule: &&[u8]| rule.iter().filter(|byte| byte.is_ascii_whitespace()).count();
+        if rules.iter().map(|rule| rule.len()).sum::<usize>() > RULES_BYTES_MAX
+            || rules.len() + rules.iter().map(spaces).sum::<usize>() > RULES_MAX
+        {
+            return Err(format!("A user has at most {RULES_MAX} rules, of {RULES_BYTES_MAX} bytes together"));
+        }
+        for rule in with_joined_selectors(rules)? {
+            self.apply(&rule, has_all_channels).map_err(|why| {
+                // A wrong password must not get into a log.
+                let shown = if rule.starts_with(b"<") { b"<..." } else { &rule[..] };
+                format!("Error in ACL SETUSER modifier '{}': {why}", String::from_utf8_lossy(shown))
+            })?;
+        }
+        self.has_all_rights = self.selectors[0].allows_everything();
+        Ok(self)
+    }
+
+    fn apply(&mut self, rule: &[u8], has_all_channels: bool) -> Result<(), RuleError> {
+        let text = |bytes| str::from_utf8(bytes).map_err(|_| "Patterns must be UTF-8");
+        match (rule.to_ascii_lowercase().as_slice(), rule) {
+            (b"", _) => {}
+            (b"on", _) => self.is_on = true,
+            (b"off", _) => self.is_on = false,
+            (b"sanitize-payload", _) => self.skips_sanitizing = false,
+            (b"skip-sanitize-payload", _) => self.skips_sanitizing = true,
+            (b"nopass", _) => (self.needs_no_password, self.passwords) = (true, Vec::new()),
+            (b"resetpass", _) => (self.needs_no_password, self.passwords) = (false, Vec::new()),
+            (b"clearselectors", _) => self.selectors.truncate(1),
+            (b"reset", _) => *self = Self::new(&self.name, has_all_channels),
+            (_, [b'>', password @ ..]) => self.add_password(hash_of(password)),
+            (_, [b'#', hash @ ..]) => self.add_password(checked_hash(hash)?),
+            (_, [b'<', password @ ..]) => self.remove_password(&hash_of(password))?,
+            (_, [b'!', hash @ ..]) => self.remove_password(&checked_hash(hash)?)?,
+            (_, [b'(', inner @ .., b')']) => {
+                let mut selector = Selector::new(has_all_channels);
+                text(inner)?.split_ascii_whitespace().try_for_each(|rule| selector.apply(rule))?;
+                self.selectors.push(selector);
+            }
+            (_, [b'(', ..]) => return Err(SYNTAX),
+            _ => self.selectors[0].apply(text(rule)?)?,
+        }
+        Ok(())
+    }
+
+    fn add_password(&mut self, hash: String) {
+        self.needs_no_password = false;
+        if !self.passwords.contains(&hash) {
+            self.passwords.push(hash);
+        }
+    }
+
+    fn remove_password(&mut self, hash: &str) -> Result<(), RuleError> {
+        let found = self.passwords.iter().position(|known| known == hash);
+        self.passwords
+            .remove(found.ok_or("The password you are trying to remove from the user does not exist")?);
+        Ok(())
+    }
+
+    /// Its flags, as ACL GETUSER shows them.
+    pub fn flags(&self) -> Vec<&'static str> {
+        let sanitizing = if self.skips_sanitizing { "skip-sanitize-payload" } else { "sanitize-payload" };
+        let flags = [
+            Some(if self.is_on { "on" } else { "off" }),
+            self.needs_no_password.then_some("nopass"),
+            Some(sanitizing),
+        ];
+        flags.into_iter().flatten().collect()
+    }
+
+    /// Rules that make this user, as ACL LIST shows them.
+    pub fn text(&self) -> String {
+        let mut words: Vec<String> = self.flags().into_iter().map(str::to_owned).collect();
+        words.extend(self.passwords.iter().map(|hash| format!("#{hash}")));
+        words.push(self.selectors[0].text());
+        words.extend(self.selectors[1..].iter().map(|selector| format!("({})", selector.text())));
+        words.join(" ")
+    }
+
+    /// Whether nothing needs to be checked for it.
+    pub fn has_all_rights(&self) -> bool {
+        self.has_all_rights
+    }
+
+    /// Whether any password is right, or would be if the user were on.
+    pub fn needs_no_password(&self) -> bool {
+        self.needs_no_password
+    }
+
+    /// Whether a client is this user without logging in.
+    pub fn is_open(&self) -> bool {
+        self.is_on && self.needs_no_password
+    }
+
+    /// Whether a client may log in with the password that has this hash.
+    pub fn accepts(&self, hash: &str) -> bool {
+        let is_known = self.passwords.iter().any(|known| known.as_bytes().ct_eq(hash.as_bytes()).into());
+        self.is_on && (self.needs_no_password || is_known)
+    }
+}
+
+fn checked_hash(hash: &[u8]) -> Result<String, RuleError> {
+    match hash.len() == 64 && hash.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f')) {
+        true => Ok(String::from_utf8_lossy(hash).into_owned()),
+        false => Err(
+            "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters",
+        ),
+    }
+}
+
+/// The rules, with each selector as one. A selector may come as several words.
+fn with_joined_selectors(words: &[&[u8]]) -> Result<Vec<Vec<u8>>, String> {
+    let (mut rules, mut rest) = (Vec::new(), words);
+    while let [first, ..] = rest {
+        let last =
+            if first.starts_with(b"(") { rest.iter().position(|word| word.ends_with(b")")) } else { Some(0) };
+        let Some(last) = last else {
+            return Err(format!(
+                "Unmatched parenthesis in acl selector starting at '{}'.",
+                String::from_utf8_lossy(first)
+            ));
+        };
+        rules.push(rest[..=last].join(&b' '));
+        rest = &rest[last + 1..];
+    }
+    Ok(rules)
+}

@@ -1,0 +1,100 @@
+//! As whom a command talks to nodes, and whether under TLS.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use clap::Args;
+use redis::cluster::ClusterClientBuilder;
+use redis::{ClientTlsConfig, ConnectionInfo, IntoConnectionInfo as _, RedisConnectionInfo, TlsCertificates};
+
+/// The options of every command that talks to nodes. They are named as those of `redis-cli`.
+#[derive(Args, Clone, Default, Debug)]
+pub struct Login {
+    /// Name of the user, if it is not `default`
+    #[arg(long, env = "HOLDFAST_USER", help_heading = "Login")]
+    pub user: Option<String>,
+    /// The password; better given in HOLDFAST_PASSWORD
+    #[arg(long, short = 'a', env = "HOLDFAST_PASSWORD", hide_env_values = true, help_heading = "Login")]
+    pub password: Option<String>,
+    /// Connect under TLS; each option below implies this
+    #[arg(long, help_heading = "Login")]
+    pub tls: bool,
+    /// The authority that has signed the nodes' certificates; default: those that this machine trusts
+    #[arg(long, value_name = "FILE", help_heading = "Login")]
+    pub cacert: Option<PathBuf>,
+    /// A certificate to show to the nodes
+    #[arg(long, value_name = "FILE", requires = "key", help_heading = "Login")]
+    pub cert: Option<PathBuf>,
+    /// Its private key
+    #[arg(long, value_name = "FILE", requires = "cert", help_heading = "Login")]
+    pub key: Option<PathBuf>,
+}
+
+impl Login {
+    /// The command that logs in, if one is needed.
+    pub fn auth_command(&self) -> Option<Vec<&str>> {
+        match (self.user.as_deref(), self.password.as_deref()) {
+            (Some(user), password) => Some(vec!["AUTH", user, password.unwrap_or_default()]),
+            (None, password) => password.map(|password| vec!["AUTH", password]),
+        }
+    }
+
+    /// What connects to one node. It does not log in.
+    ///
+    /// # Errors
+    /// When the address is not valid, or a certificate cannot be read.
+    pub fn client(&self, address: &str) -> Result<redis::Client> {
+        // The client library's first command is left out: with a node that hangs it would take the whole time
+        // limit, and the first question would take it again.
+        let wanted =
+            self.info(address)?.set_redis_settings(RedisConnectionInfo::default().set_skip_set_lib_name());
+        match self.certificates()? {
+            Some(certificates) => {
+                redis::Client::build_with_tls(wanted, certificates).context("the certificates cannot be used")
+            }
+            None => Ok(redis::Client::open(wanted)?),
+        }
+    }
+
+    /// What connects to all nodes of a cluster, and logs in.
+    ///
+    /// # Errors
+    /// As [`Self::client`].
+    pub fn cluster_client(&self, address: &str) -> Result<ClusterClientBuilder> {
+        let mut builder = ClusterClientBuilder::new([self.info(address)?]);
+        if let Some(user) = &self.user {
+            builder = builder.username(user).password("");
+        }
+        if let Some(password) = &self.password {
+            builder = builder.password(password);
+        }
+        Ok(match self.certificates()? {
+            Some(certificates) => builder.certs(certificates),
+            None => builder,
+        })
+    }
+
+    fn uses_tls(&self) -> bool {
+        self.tls || self.cacert.is_some() || self.cert.is_some()
+    }
+
+    fn info(&self, address: &str) -> Result<ConnectionInfo> {
+        let scheme = if self.uses_tls() { "rediss" } else { "redis" };
+        format!("{scheme}://{address}")
+            .into_connection_info()
+            .with_context(|| format!("{address} is no valid address"))
+    }
+
+    fn certificates(&self) -> Result<Option<TlsCertificates>> {
+        let read =
+            |path: &Path| std::fs::read(path).with_context(|| format!("cannot read {}", path.display()));
+        let client_tls = match (&self.cert, &self.key) {
+            (Some(cert), Some(key)) => {
+                Some(ClientTlsConfig { client_cert: read(cert)?, client_key: read(key)? })
+            }
+            _ => None,
+        };
+        let root_cert = self.cacert.as_deref().map(read).transpose()?;
+        Ok(self.uses_tls().then_some(TlsCertificates { client_tls, root_cert }))
+    }
+}
