@@ -20,3 +20,8 @@ pub(super) const SET_LISTPACK: u8 = 20;
 pub(super) const STREAM_7_2: u8 = 21;
 pub(super) const EXPIRING_HASH: u8 = 24;
 pub(super) const EXPIRING_HASH_LISTPACK: u8 = 25;
+pub(super) const STREAM_8_6: u8 = 26;
+pub(super) const STREAM_8_8: u8 = 27;
+
+/// Only in Valkey's payloads. Their kinds from this number on are other ones than Redis's.
+pub(super) const VALKEY_EXPIRING_HASH: u8 = 22;

@@ -25,7 +25,8 @@
 //! 12 sorted set = string: ziplist               17 sorted set = string: listpack               member, score
 //! 13 hash       = string: ziplist               16 hash = string: listpack                     field, value
 //! 25 hash       = first expiry u64 | string: listpack            field, value, expiry in ms since 1970 or 0. Since Redis 7.4
-//! 19, 21 stream = see `stream.rs`
+//! 19, 21, 26, 27 stream = see `stream.rs`
+//! 22 hash       = count | (field string | value string | expiry i64)…          ms since 1970 or -1. Only in version 80
 //! ```
 //!
 //! A value is written in the oldest form that can express it, so that older versions of Redis can read it,
@@ -59,8 +60,12 @@ use kinds::EXPIRING_HASH;
 
 /// The version of a payload whose type Redis 5 knows.
 const VERSION: u16 = 9;
-/// The version of a payload with [`EXPIRING_HASH`]. A payload with a higher version is refused.
-const VERSION_MAX: u16 = 12;
+/// The version of a payload with [`EXPIRING_HASH`].
+const VERSION_7_4: u16 = 12;
+/// That of Redis 8.8. A payload with a higher version is refused, unless it is Valkey's.
+const VERSION_MAX: u16 = 14;
+/// That of Valkey 9.
+const VERSION_OF_VALKEY: u16 = 80;
 
 /// Why a payload was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -81,11 +86,13 @@ pub enum PayloadFault {
 pub fn read(payload: &[u8]) -> Result<Value, PayloadFault> {
     let (covered, crc) = payload.split_last_chunk().ok_or(PayloadFault::Footer)?;
     let (value, version) = covered.split_last_chunk().ok_or(PayloadFault::Footer)?;
-    if u16::from_le_bytes(*version) > VERSION_MAX || u64::from_le_bytes(*crc) != checksum::crc64(covered) {
+    let version = u16::from_le_bytes(*version);
+    let is_valkeys = version == VERSION_OF_VALKEY;
+    if version > VERSION_MAX && !is_valkeys || u64::from_le_bytes(*crc) != checksum::crc64(covered) {
         return Err(PayloadFault::Footer);
     }
     let mut reader = Reader::new(value);
-    let value = read::value(&mut reader).ok_or(PayloadFault::Contents)?;
+    let value = read::value(&mut reader, is_valkeys).ok_or(PayloadFault::Contents)?;
     if reader.is_at_end() { Ok(value) } else { Err(PayloadFault::Contents) }
 }
 
@@ -96,7 +103,7 @@ pub fn write(value: ValueRef<'_>, now_ms: u64) -> Option<Vec<u8>> {
 
 /// Appends version and CRC to a payload's type and contents.
 pub fn seal(mut payload: Vec<u8>) -> Vec<u8> {
-    let version = if payload.first() == Some(&EXPIRING_HASH) { VERSION_MAX } else { VERSION };
+    let version = if payload.first() == Some(&EXPIRING_HASH) { VERSION_7_4 } else { VERSION };
     payload.extend_from_slice(&version.to_le_bytes());
     let crc = checksum::crc64(&payload);
     payload.extend_from_slice(&crc.to_le_bytes());

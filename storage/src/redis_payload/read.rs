@@ -6,7 +6,8 @@ use super::compact_lists::CompactReader;
 use super::kinds::{
     EXPIRING_HASH, EXPIRING_HASH_LISTPACK, HASH, HASH_LISTPACK, HASH_ZIPLIST, LIST, LIST_LISTPACKS,
     LIST_ZIPLIST, LIST_ZIPLISTS, SET, SET_INTSET, SET_LISTPACK, SORTED_SET, SORTED_SET_DIGITS,
-    SORTED_SET_LISTPACK, SORTED_SET_ZIPLIST, STREAM, STREAM_7_0, STREAM_7_2, STRING,
+    SORTED_SET_LISTPACK, SORTED_SET_ZIPLIST, STREAM, STREAM_7_0, STREAM_7_2, STREAM_8_6, STREAM_8_8, STRING,
+    VALKEY_EXPIRING_HASH,
 };
 use super::stream;
 use crate::log::ELEMENT_BYTES_MAX;
@@ -19,8 +20,12 @@ use crate::types::{Hash, List, Set, SortedSet, StringRef, Value};
 const EXPIRY_MS_MAX: u64 = 1 << 48;
 
 /// Reads a type and a value of it.
-pub fn value(reader: &mut Reader<'_>) -> Option<Value> {
+pub fn value(reader: &mut Reader<'_>, is_valkeys: bool) -> Option<Value> {
     match reader.byte()? {
+        VALKEY_EXPIRING_HASH if is_valkeys => {
+            valkeys_hash(reader).filter(|hash| !hash.is_empty()).map(Value::Hash)
+        }
+        VALKEY_EXPIRING_HASH.. if is_valkeys => None,
         STRING => Some(Value::string(&reader.string()?)),
         kind @ (LIST | LIST_ZIPLIST | LIST_ZIPLISTS | LIST_LISTPACKS) => {
             let list = list(kind, reader)?;
@@ -38,7 +43,9 @@ pub fn value(reader: &mut Reader<'_>) -> Option<Value> {
             let hash = hash(kind, reader)?;
             (!hash.is_empty()).then_some(Value::Hash(hash))
         }
-        kind @ (STREAM | STREAM_7_0 | STREAM_7_2) => stream::read(kind, reader).map(Value::Stream),
+        kind @ (STREAM | STREAM_7_0 | STREAM_7_2 | STREAM_8_6 | STREAM_8_8) => {
+            stream::read(kind, reader).map(Value::Stream)
+        }
         _ => None,
     }
 }
@@ -164,6 +171,19 @@ fn hash(kind: u8, reader: &mut Reader<'_>) -> Option<Hash> {
         };
         let (mut of_field, mut of_value) = (itoa::Buffer::new(), itoa::Buffer::new());
         add_field(&mut hash, field.bytes(&mut of_field), value.bytes(&mut of_value), at_ms)?;
+    }
+    Some(hash)
+}
+
+fn valkeys_hash(reader: &mut Reader<'_>) -> Option<Hash> {
+    let mut hash = Hash::default();
+    for _ in 0..reader.number()? {
+        let (field, value) = (reader.string()?, reader.string()?);
+        let at_ms = match i64::from_le_bytes(reader.word()?) {
+            -1 => 0,
+            at_ms => u64::try_from(at_ms).ok()?.max(1),
+        };
+        add_field(&mut hash, &field, &value, at_ms)?;
     }
     Some(hash)
 }

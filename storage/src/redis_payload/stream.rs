@@ -2,7 +2,7 @@
 //! Numbers of fixed size are big endian in IDs, and little endian elsewhere.
 //!
 //! ```text
-//! stream   = count | node… | entries | last id | [first id | greatest deleted id | entries ever added] | count | group…
+//! stream   = count | node… | entries | last id | [first id | greatest deleted id | entries ever added] | count | group… | <messages>
 //! id       = ms | number                                              both as lengths
 //! node     = string: id (u64, u64) | string: listpack
 //! listpack = entries there | entries deleted | fields | name… | 0 | entry…
@@ -10,21 +10,24 @@
 //! contents = value…                   flag 2: its fields are the node's
 //!          | fields | (name | value)…
 //! group    = string: name | last id | [entries read] | count | (id (u64, u64) | delivered u64 | times)… | count | consumer…
+//!            | «count | id (u64, u64)…»                                pending for no consumer, in the order of release
 //! consumer = string: name | last seen u64 | {last active u64} | count | id (u64, u64)…
+//! messages = seconds | most names | count | (string: producer | count | (string: name | id)…)… | added | duplicates
 //! ```
 //!
-//! Parts in [] exist since type 19 (Redis 7.0), parts in {} since type 21 (7.2). Flag 1 marks a deleted
-//! entry. Streams are written as type 15. The reader estimates what this type does not have, as Redis does.
-//! The type has no place for the messages that a stream remembers, nor for entries without a consumer.
+//! Parts in [] exist since type 19 (Redis 7.0), in {} since 21 (7.2), in <> since 26 (8.6), in «» since 27
+//! (8.8). Flag 1 marks a deleted entry. Streams are written as type 15. The reader estimates what this type
+//! does not have, as Redis does. The type has no place for the messages that a stream remembers, nor for
+//! entries without a consumer.
 
 use std::borrow::Cow;
 
 use super::bytes::{Reader, Writer};
 use super::compact_lists::{CompactReader, ListpackWriter};
-use super::kinds::{STREAM, STREAM_7_2};
+use super::kinds::{STREAM, STREAM_7_2, STREAM_8_6, STREAM_8_8};
 use crate::log::ELEMENT_BYTES_MAX;
 use crate::types::StringRef;
-use crate::types::stream::{Counters, Group, Stream, StreamEntry, StreamId};
+use crate::types::stream::{Counters, Group, Retention, Stream, StreamEntry, StreamId};
 
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
@@ -55,7 +58,40 @@ pub fn read(kind: u8, reader: &mut Reader<'_>) -> Option<Box<Stream>> {
     for _ in 0..reader.number()? {
         read_group(kind, reader, &mut stream)?;
     }
+    if kind >= STREAM_8_6 {
+        read_messages(reader, &mut stream)?;
+    }
     Some(stream)
+}
+
+/// Reads the messages that the stream remembers (XADD with IDMP).
+fn read_messages(reader: &mut Reader<'_>, stream: &mut Stream) -> Option<()> {
+    /// What Redis writes for a stream that was never asked to remember any.
+    const UNUSED: Retention = Retention { duration_s: 100, names_max: 100 };
+    let retention = Retention { duration_s: reader.number()?, names_max: reader.number()? };
+    let mut producers = Vec::new();
+    let mut messages = Vec::new();
+    for producer in 0..reader.number()? {
+        producers.push(reader.string()?);
+        for _ in 0..reader.number()? {
+            let (name, id) = (reader.string()?, read_id(reader)?);
+            // The stream's own format names the producer with each message.
+            reader.count_growth(producers.last()?.len())?;
+            messages.push((id, producer as usize, name));
+        }
+    }
+    let _counts = (reader.number()?, reader.number()?);
+    if retention == UNUSED && messages.is_empty() {
+        return Some(());
+    }
+    let is_valid = (1..=Retention::MAX.duration_s).contains(&retention.duration_s)
+        && (1..=Retention::MAX.names_max).contains(&retention.names_max);
+    is_valid.then(|| stream.set_retention(retention))?;
+    messages.sort_unstable();
+    // A message is as old as its ID says.
+    messages
+        .iter()
+        .try_for_each(|(id, producer, name)| stream.remember(&producers[*producer], name, *id, id.ms))
 }
 
 fn read_id(reader: &mut Reader<'_>) -> Option<StreamId> {
@@ -132,7 +168,7 @@ fn read_group(kind: u8, reader: &mut Reader<'_>, stream: &mut Stream) -> Option<
     }
     for _ in 0..reader.number()? {
         let (name, seen_ms) = (reader.string()?, read_time(reader)?);
-        let active_ms = if kind == STREAM_7_2 { read_time(reader)? } else { seen_ms };
+        let active_ms = if kind >= STREAM_7_2 { read_time(reader)? } else { seen_ms };
         stream.add_consumer(&group, &name, seen_ms)?.then_some(())?;
         for _ in 0..reader.number()? {
             let id = whole_id(reader.take(16)?)?;
@@ -144,6 +180,12 @@ fn read_group(kind: u8, reader: &mut Reader<'_>, stream: &mut Stream) -> Option<
         let consumer = stream.group(&group)?.consumer(&name)?;
         consumer.touch(active_ms, active_ms > 0);
         consumer.touch(seen_ms, false);
+    }
+    for _ in 0..if kind >= STREAM_8_8 { reader.number()? } else { 0 } {
+        let id = whole_id(reader.take(16)?)?;
+        let (.., times) = pending[pending.binary_search_by_key(&id, |(id, ..)| *id).ok()?];
+        stream.group(&group)?.pending(id).is_none().then_some(())?;
+        stream.release(&group, &[(id, times)])?;
     }
     (stream.group(&group)?.pending_len() == pending.len()).then_some(())
 }

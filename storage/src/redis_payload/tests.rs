@@ -164,6 +164,46 @@ fn fields_that_have_expired_are_left_out() {
 }
 
 #[test]
+fn payloads_of_valkey_9_and_redis_8_keep_expiry_times_released_entries_and_messages() {
+    let read = |digits: &str| read(&bytes(digits)).unwrap();
+    let of_valkey = read("16020161c00100409452a30300000162c002ffffffffffffffff5000d7c8efad4b632bce");
+    let of_redis = read(
+        "1900409452a30300001d1d00000006008161020101f400409452a30300000981620202010001ff0e00c745bbffc99b01\
+        7f",
+    );
+    let written = |value: &Value| write(value.as_ref(), 0).unwrap();
+    assert_eq!((written(&of_valkey)[0], written(&of_valkey)), (EXPIRING_HASH, written(&of_redis)));
+
+    let Value::Stream(released) = read(
+        "1b01100000000000000001000000000000000128280000000f0002010001010181660200010201000100018176020401\
+        0201010100018176020401ff020201010100000201016702010202000000000000000100000000000000010000000000\
+        000000817fffffffffffffff0000000000000002000000000000000100000000000000000101016396c608b1a2010000\
+        96c608b1a201000000020000000000000002000000000000000100000000000000010000000000000001406440640000\
+        000e002bffc2ccbc89e9e9",
+    ) else {
+        panic!("no stream")
+    };
+    let group = released.group(b"g").unwrap();
+    assert_eq!(group.released_from(0).map(|pending| pending.id.ms).collect::<Vec<_>>(), [2, 1]);
+    assert!(released.idempotency().is_none());
+
+    let Value::Stream(remembering) = read(
+        "1b0110000001a2b108c69700000000000000004049490000001e00050100010101816602000102010001000181760204\
+        010201000101018176020401020101010001817602040102010101010181760204010201010102018176020401ff0581\
+        000001a2b108c6980281000001a2b108c6970000000500404d370202703201016d81000001a2b108c698020470726f64\
+        02046d73673181000001a2b108c69800046d73673281000001a2b108c6980105010e00b7c992af9ed49379",
+    ) else {
+        panic!("no stream")
+    };
+    let messages = remembering.idempotency().unwrap();
+    assert_eq!(
+        (messages.retention().duration_s, messages.producer_count(), messages.name_count()),
+        (77, 2, 3)
+    );
+    assert_eq!(messages.entry_of(b"p2", b"m", 0), Some(remembering.counters().last_id));
+}
+
+#[test]
 fn a_changed_byte_or_a_newer_version_is_refused() {
     let payload = write(ValueRef::List(&crate::types::List::default()), 0).unwrap();
     assert_eq!(read(&payload).err(), Some(PayloadFault::Contents), "an empty list is no value");
