@@ -505,3 +505,19 @@ fn client_unblock_ends_a_wait_for_replicas() {
     let errors = call(&node, &["INFO", "errorstats"]).text();
     assert!(errors.contains("errorstat_UNBLOCKED:count=1"), "{errors}");
 }
+
+#[test]
+fn replicaof_of_a_redis_server_says_what_to_use_instead() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(BINARY, &directory.path().join("node"), &[]);
+    for (number, peer) in holdfast_tests::peers::newest().iter().enumerate() {
+        for options in [&[][..], &["--requirepass", "secret"]] {
+            let mut other =
+                Node::of_program(&peer.command(), &directory.path().join(number.to_string()), options);
+            other.start();
+            let reply = replicaof(&node, &other).flat();
+            assert!(reply.contains("holdfast import --from"), "{peer} {options:?}: {reply}");
+        }
+    }
+    assert_eq!(info(&node, "role"), "master");
+}

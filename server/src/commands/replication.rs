@@ -1,8 +1,10 @@
 //! ROLE and REPLICAOF.
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 
 use holdfast_replication::Standalone;
+use holdfast_replication::standalone::STREAM_PORT_OFFSET;
 
 use crate::command_table::arguments::integer;
 use crate::command_table::errors::CommandError;
@@ -62,31 +64,50 @@ pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let port = integer(port).ok().and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0);
     let port = port.ok_or(CommandError::Text("ERR Invalid master port".into()))?;
     let host = String::from_utf8_lossy(host).into_owned();
-    if let Ok(ip) = host.parse::<IpAddr>() {
+    if context.in_transaction {
+        let text = "ERR REPLICAOF inside a transaction needs the master's address, not its name";
+        let ip = host.parse::<IpAddr>().map_err(|_| CommandError::Text(text.into()))?;
         let answer = context.node.failover.change_role(|| follow(&standalone, (ip, port).into()))?;
         context.call.reply.simple(answer);
         return Ok(Next::Reply);
     }
-    if context.in_transaction {
-        let text = "ERR REPLICAOF inside a transaction needs the master's address, not its name";
-        return Err(CommandError::Text(text.into()));
-    }
-    // Looking up a host name may take seconds. Other clients are served meanwhile.
+    // Looking for the master may take seconds. Other clients are served meanwhile.
     let (node, protocol) = (context.node.clone(), context.session.protocol);
     Ok(Next::ReplyLater(Box::pin(async move {
-        let name = host.clone();
-        let master = platform::spawn_blocking(move || platform::resolve(&name, port)).await;
-        encoded(protocol, |reply| match master {
-            Ok(Some(master)) => match node.failover.change_role(|| follow(&standalone, master)) {
-                Ok(answer) => reply.simple(answer),
-                Err(error) => reply.error(&error),
-            },
-            Ok(None) => reply.error(&CommandError::Text(format!("ERR Invalid master host '{host}'").into())),
-            Err(error) => {
-                reply.error(&CommandError::Text(format!("ERR '{host}' was not looked up: {error}").into()))
-            }
+        let found = platform::spawn_blocking(move || find_master(&host, port)).await;
+        let found = found.unwrap_or_else(|error| Err(format!("ERR the master was not looked up: {error}")));
+        let answer = found
+            .map_err(|text| CommandError::Text(text.into()))
+            .and_then(|master| node.failover.change_role(|| follow(&standalone, master)));
+        encoded(protocol, |reply| match answer {
+            Ok(answer) => reply.simple(answer),
+            Err(error) => reply.error(&error),
         })
     })))
+}
+
+/// The master's address. A server that is not there yet may be followed, as in Redis, but not one of another
+/// kind.
+fn find_master(host: &str, port: u16) -> Result<SocketAddr, String> {
+    let master = platform::resolve(host, port).ok_or_else(|| format!("ERR Invalid master host '{host}'"))?;
+    let answer = platform::first_answer(master, b"INFO server\r\n").unwrap_or_default();
+    let has_no_stream = || {
+        let stream = SocketAddr::new(master.ip(), port.saturating_add(STREAM_PORT_OFFSET));
+        platform::first_answer(stream, b"").is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    };
+    let is_other = match answer.starts_with("-NOAUTH") {
+        true => has_no_stream(),
+        false => {
+            answer.contains("redis_mode:") && !answer.contains("holdfast_version:")
+                || answer.contains("valkey_version:")
+        }
+    };
+    match is_other {
+        true => Err(format!(
+            "ERR {master} is no holdfast node that can be followed. To copy a Redis or Valkey server's keys, use: holdfast import --from {master}"
+        )),
+        false => Ok(master),
+    }
 }
 
 /// Returns the text of the reply.
