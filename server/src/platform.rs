@@ -69,7 +69,7 @@ pub fn rng() -> fastrand::Rng {
     fastrand::Rng::new()
 }
 
-/// Fills `bytes` with random ones that nobody can guess.
+/// Fills `bytes` from the operating system's secure random source.
 ///
 /// # Errors
 /// When the operating system gives none.
