@@ -157,6 +157,16 @@ async fn a_member_that_joins_late_gets_a_snapshot_and_keeps_it() {
 }
 
 #[tokio::test(flavor = "current_thread")]
+async fn a_change_is_proposed_elsewhere_when_the_leader_has_left_the_cluster() {
+    let (leader, others) = split(group_of(3).await);
+    let directory = tempfile::tempdir().unwrap();
+    let _reset = Home { directory, ..leader.stop().await }.open().await;
+    let outcome = others[0].bump().await;
+    assert!(!format!("{outcome:?}").contains("another cluster"), "{outcome:?}");
+    others[0].commit_change().await;
+}
+
+#[tokio::test(flavor = "current_thread")]
 async fn requests_of_another_clusters_member_are_refused() {
     let one = fresh(1).await;
     let asked = |cluster| {
@@ -169,10 +179,10 @@ async fn requests_of_another_clusters_member_are_refused() {
         }
     };
     let refused = asked(CLUSTER).await.unwrap_err();
-    assert!(matches!(&refused, RequestError::Refused(why) if why.contains("another cluster")), "{refused}");
+    assert!(matches!(&refused, RequestError::OtherCluster), "{refused}");
     one.found_cluster().await;
     let refused = asked(ClusterId([8; 20])).await.unwrap_err();
-    assert!(matches!(&refused, RequestError::Refused(why) if why.contains("another cluster")), "{refused}");
+    assert!(matches!(&refused, RequestError::OtherCluster), "{refused}");
     assert!(matches!(asked(CLUSTER).await, Ok(Answer::MayStand(_))));
 }
 

@@ -41,6 +41,9 @@ pub enum RequestError {
     /// No answer in time. The request may have arrived.
     #[error("no answer in time")]
     Slow,
+    /// The node is not in this cluster, or no longer. It has done nothing.
+    #[error("it belongs to another cluster")]
+    OtherCluster,
     /// The answer belongs to another request, or says that the request failed.
     #[error("{0}")]
     Refused(String),
@@ -97,7 +100,7 @@ impl MemberClient {
         self.connection = Some(connection);
         match answer {
             Answer::Failed(why) => Err(RequestError::Refused(why)),
-            Answer::OtherCluster => Err(RequestError::Refused("it belongs to another cluster".into())),
+            Answer::OtherCluster => Err(RequestError::OtherCluster),
             answer => Ok(answer),
         }
     }

@@ -129,6 +129,8 @@ async fn ask(run: &Run, member: NodeId, change: &LoggedChange) -> Attempt {
         // Also when its process has ended: this node may not have heard of the next leader, which does not
         // know the node's new address.
         Err(RequestError::Unknown(_) | RequestError::Connect(_)) => Attempt::Unreached,
+        // It has left the cluster a moment ago, perhaps as its leader.
+        Err(RequestError::OtherCluster) => Attempt::Unreached,
         Ok(Answer::NotLeader) => Attempt::Again,
         Ok(other) => Attempt::Unknown(format!("an answer to another question: {other:?}")),
         Err(error) => Attempt::Unknown(error.to_string()),
