@@ -87,7 +87,7 @@ impl<'c> Call<'c> {
 
     /// Runs the command while its slots are locked: deletes those of its keys that have expired, calls its
     /// handler, and notes what clients with a cache must know. `elsewhere` runs what this layer cannot:
-    /// scripts, MIGRATE, and commands whose handler has come to a partitioned sorted set.
+    /// scripts, MIGRATE, HF.FILL, and commands whose handler has come to a partitioned sorted set.
     ///
     /// # Errors
     /// The command's error. Nothing was changed then, except by a script.
@@ -111,7 +111,7 @@ impl<'c> Call<'c> {
                 context.data.begin(self.words);
                 Some(run(context).map(|()| Next::Reply))
             }
-            Handler::Script(_) | Handler::Migrate => None,
+            Handler::Script(_) | Handler::Migrate | Handler::Fill => None,
             handler => Some(call_any_handler(node, session, handler, context, within)),
         };
         let result = match here {
@@ -206,7 +206,7 @@ fn call_any_handler(
                 (_, true) => Next::Reply,
             })
         }
-        Handler::Script(_) | Handler::Migrate => unreachable!("`Call::run` passes these on"),
+        Handler::Script(_) | Handler::Migrate | Handler::Fill => unreachable!("`Call::run` passes these on"),
         // Of these only UNWATCH can be queued. The keys are unwatched when the transaction ends.
         Handler::Transaction => {
             context.reply.simple("OK");

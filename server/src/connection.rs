@@ -35,6 +35,8 @@ mod unread;
 mod turn;
 /// Waits, and notices when the client disconnects.
 mod waiting;
+/// Feeds a Redis server that follows this node.
+mod feeding;
 
 use unread::Unread;
 
@@ -123,6 +125,9 @@ impl Connection {
             // Messages that arrived before this input are sent before its replies.
             self.take_some_mail();
             if !self.run_unread().await? {
+                if self.session.follower.has_asked {
+                    Box::pin(self.feed()).await?;
+                }
                 break;
             }
             bytes_run += count;

@@ -1,8 +1,8 @@
 //! How each command is run, and by which function.
 
 use Handler::{
-    AllSlots, Blocking, Data, Durable, Fenced, KeyOrNode, Migrate, Node, NodeSlotBySlot, Patterns, Plain,
-    Script, SlotBySlot, Transaction,
+    AllSlots, Blocking, Data, Durable, Fenced, Fill, KeyOrNode, Migrate, Node, NodeSlotBySlot, Patterns,
+    Plain, Script, SlotBySlot, Transaction,
 };
 
 use crate::blocking::BlockingCommand;
@@ -54,6 +54,8 @@ pub enum Handler {
     /// Run by `migrate.rs`: reads its keys under the locks of their slots, and deletes them when another
     /// server has answered.
     Migrate,
+    /// Run by `fill.rs`, which locks the slots itself.
+    Fill,
     /// Run by `request` itself: the commands of transactions.
     Transaction,
 }

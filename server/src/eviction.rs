@@ -45,7 +45,8 @@ pub fn make_room(
     scratch: &mut Scratch,
     rng: &mut fastrand::Rng,
 ) -> bool {
-    if config.maxmemory_policy == MaxmemoryPolicy::Noeviction {
+    // The source of an import decides which keys there are.
+    if config.maxmemory_policy == MaxmemoryPolicy::Noeviction || node.store.slots().is_being_filled() {
         return !node.is_over_memory(config) || !node.store.slots().are_open_to_commands();
     }
     let began_ms = platform::monotonic_ms();

@@ -140,6 +140,7 @@ pub async fn once_a_second(node: Arc<Node>) {
             node.slot_marks.remove_outdated(&view, platform::monotonic_ms());
             node.slot_costs.reset(|slot| !route::is_of_own_shard(&view, slot));
         }
+        node.followers.keep_log(&node.store, node.config.snapshot().wal_retain_size);
         close_idle_clients(&node);
         close_slow_readers(&node, platform::wall_clock_ms());
         client_memory::keep_all_to_limit(&node.clients, &node.config.snapshot());

@@ -74,6 +74,8 @@ pub mod scripts;
 pub mod library_format;
 /// Libraries of functions (FUNCTION LOAD).
 pub mod function_libraries;
+/// FORMAT: Redis servers that follow this node, and where each is in the log.
+pub mod followers;
 /// One client's state.
 pub mod session;
 /// MONITOR.
@@ -86,6 +88,8 @@ pub mod node;
 pub mod permission;
 /// Stores changes of the users.
 pub mod user_changes;
+/// What such followers are sent: a file, then the log as commands.
+pub mod feed;
 /// Clients that are blocked until there is something to take.
 pub mod blocking;
 /// The handlers of the commands.
@@ -102,6 +106,8 @@ pub mod scripting;
 pub mod eviction;
 /// MIGRATE: sends keys to another server.
 pub mod migrate;
+/// FORMAT: HF.FILL, by which an import fills this node.
+pub mod fill;
 /// Sends replies in order, and holds each back until the log has what it shows.
 pub mod reply_gate;
 /// The one path of a request: admitted, slots locked, called, committed, gated.

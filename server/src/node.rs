@@ -24,6 +24,7 @@ use crate::command_log::CommandLogs;
 use crate::config::SharedConfig;
 use crate::databases::Databases;
 use crate::failover_state::FailoverState;
+use crate::followers::Followers;
 use crate::function_libraries::Libraries;
 use crate::hot_keys::HotKeys;
 use crate::key_event_queue::KeyEventQueue;
@@ -94,6 +95,8 @@ pub struct Node {
     pub scripts: Scripts,
     /// Libraries of functions.
     pub libraries: Libraries,
+    /// Redis servers that follow this node.
+    pub followers: Followers,
     /// Subscriptions to channels.
     pub channels: Arc<Channels>,
     /// Clients that run MONITOR.
@@ -166,6 +169,7 @@ impl Node {
             latency: Latency::default(),
             scripts: Scripts::default(),
             libraries: Libraries::default(),
+            followers: Followers::default(),
             channels,
             monitors: Monitors::default(),
             tracking: Arc::default(),
@@ -260,9 +264,11 @@ impl Node {
     }
 
     /// Whether this node deletes expired keys: a master does, while its log takes records. A replica only
-    /// hides them until its master has deleted them.
+    /// hides them until its master has deleted them, and so does a node that an import fills.
     pub fn may_expire(&self) -> bool {
-        !self.is_replica() && matches!(self.store.log().health(), LogHealth::Good)
+        !self.is_replica()
+            && !self.store.slots().is_being_filled()
+            && matches!(self.store.log().health(), LogHealth::Good)
     }
 
     /// WAITAOF: has the log synced soon, whatever `appendfsync` says.

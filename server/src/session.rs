@@ -17,6 +17,7 @@ pub use self::login::Login;
 use crate::clients::{ClientInfo, memory_of_name};
 use crate::command_table::errors::CommandResult;
 use crate::command_table::{CommandError, CommandId};
+use crate::followers::Wishes;
 use crate::key_event_queue::Publication;
 use crate::pubsub::{Channels, SubscriptionKind};
 use crate::resp::{Arguments, Protocol, ReplyWriter};
@@ -206,6 +207,8 @@ pub struct Session {
     pub counted_error: Option<String>,
     /// What MONITOR has shown of the present request.
     pub monitor_lines: MonitorLines,
+    /// What it has asked for as a follower.
+    pub follower: Wishes,
 }
 
 impl Session {
@@ -232,6 +235,7 @@ impl Session {
             shown_lsn: Lsn::ZERO,
             counted_error: None,
             monitor_lines: MonitorLines::default(),
+            follower: Wishes::default(),
         }
     }
 

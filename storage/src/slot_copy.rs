@@ -56,6 +56,8 @@ pub(crate) type EmitOfSlot<'e> = &'e mut dyn FnMut(DatabaseId, &[u8], Option<u64
 pub(crate) struct Stepped {
     /// The copy is complete.
     pub(crate) is_done: bool,
+    /// Further parts of a value may follow.
+    pub(crate) has_open_values: bool,
     /// A value that the copy had taken over and has finished. The caller drops it after it has unlocked the
     /// slot, because that may take long.
     pub(crate) garbage: Option<Arc<HeaderValue>>,
@@ -272,9 +274,9 @@ impl SlotCopy {
                 ValueLocation::Taken(value) => value,
                 ValueLocation::Key(_) => None,
             });
-            return Stepped { is_done: false, garbage };
+            return Stepped { is_done: false, has_open_values: !self.large.is_empty(), garbage };
         }
-        let Some(next) = self.next else { return Stepped { is_done: true, garbage: None } };
+        let Some(next) = self.next else { return Stepped { is_done: true, ..Stepped::default() } };
         // The number of keys that fill the budget if they are of average size.
         let each = (keys.memory_bytes() / keys.len().max(1)).max(1);
         let mut value = Vec::new();

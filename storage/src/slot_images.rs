@@ -14,7 +14,7 @@ use crate::types::value_format::{self, VALUE_FORMAT_VERSION};
 const COPY_WHOLE_BYTES: usize = 128 << 10;
 /// Of a larger slot this many bytes are copied under its lock at a time; the lock is released between the
 /// steps.
-const COPY_STEP_BYTES: usize = 64 << 10;
+pub(crate) const COPY_STEP_BYTES: usize = 64 << 10;
 
 /// Makes images of slots.
 pub(crate) struct SlotImages<'s> {
@@ -98,7 +98,7 @@ impl SlotImages<'_> {
                 });
                 // The slot was emptied or loaded anew meanwhile, which ended the copy: begin again.
                 let Some(stepped) = stepped else { break };
-                let Stepped { is_done, garbage } = stepped;
+                let Stepped { is_done, garbage, .. } = stepped;
                 drop(garbage);
                 store(image)?;
                 if is_done {

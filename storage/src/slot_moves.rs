@@ -8,6 +8,7 @@
 //!           "whole " shard      all of its data but the latest writes have come from that shard; they are deleted if it stays there
 //! :ordered  shard               a client was told that the slot will move to that shard; the master sees to it
 //! :tokens   integer, as text    added to this shard's own numbers, so that fencing tokens exceed those of earlier shards
+//! :filling  text                only in slot 0: an import from this source fills the node, and no slot moves
 //! ```
 //!
 //! [`DatabaseId::SYSTEM`]: holdfast_ids::DatabaseId::SYSTEM
@@ -20,11 +21,14 @@ use crate::platform::sabotage::{self, Switch};
 use crate::types::ValueRef;
 
 /// Key of the note that the slot is moving between two shards.
-pub(crate) const MOVING: &[u8] = b":moving";
+pub const MOVING: &[u8] = b":moving";
 /// Key of the note that the slot is to move to another shard.
 pub(crate) const ORDERED: &[u8] = b":ordered";
 /// Key of the number that is added to the slot's fencing tokens.
 pub(crate) const TOKENS: &[u8] = b":tokens";
+
+/// Key of the note that an import fills the node (`server/src/fill.rs`). No slot moves meanwhile.
+pub const FILLING: &[u8] = b":filling";
 
 /// The value of the note [`MOVING`]. A shard's id is written as its 40 digits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

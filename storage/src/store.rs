@@ -27,6 +27,8 @@ mod checkpoints;
 mod repair;
 /// Full copies of a master's data.
 mod full_copy;
+/// All data as of one moment.
+mod snapshot;
 /// Opens the data of a directory.
 mod open;
 
@@ -35,6 +37,7 @@ pub use error::{Damage, StoreError};
 pub use full_copy::{CopyError, ReceivedImage, SendImageError};
 pub use open::Restart;
 pub use receive::ReceiveError;
+pub use snapshot::{Snapshot, SnapshotError, TemporaryFile};
 pub use state::{NeededByReplicas, Store, StoreConfig};
 pub use truncate::RebuildError;
 

@@ -42,6 +42,9 @@ pub enum TransferError {
     /// A command holds the slot for long, for example a script.
     #[error("slot {0} is in use by a command that takes long")]
     InUse(SlotId),
+    /// An import fills this node, and relies on its slots.
+    #[error("slots cannot move while holdfast import fills the cluster: switch or cancel the import first")]
+    Filling,
     /// This node is not the master of its shard, or a new master is being chosen.
     #[error("this node does not lead its shard any more")]
     NotMaster,
@@ -153,6 +156,7 @@ impl IncomingSlots {
         let mut arrival = Self { from, newest: BTreeMap::new(), is_kept: false, decoder, scratch };
         for &slot in slots {
             let begun = store.slots().begin_arrival(slot, |held| match held.move_state() {
+                _ if store.slots().is_being_filled() => Err(TransferError::Filling),
                 MoveState::None if !is_theirs(slot) => Err(TransferError::NotTheirs(slot)),
                 MoveState::None
                     if held.holds_keys()
@@ -360,7 +364,10 @@ impl OutgoingSlots {
             if store.slots().with(slot, |held| held.move_state() != MoveState::None) {
                 return Err(TransferError::Busy(slot));
             }
-            change(store, slot, &mut scratch, |set| note_move(set, slot, MoveNote::Out(to)))?;
+            change(store, slot, &mut scratch, |set| match store.slots().is_being_filled() {
+                true => Err(TransferError::Filling),
+                false => note_move(set, slot, MoveNote::Out(to)),
+            })?;
         }
         Ok((Self { slots, closed: AtomicUsize::new(0) }, write_log(store)?))
     }

@@ -30,6 +30,8 @@ pub mod cluster_view;
 pub mod network;
 /// Clusters of real processes, usually of six nodes.
 pub mod cluster;
+/// Certificates for tests of TLS.
+pub mod certificates;
 /// Measures how long a shard is without a master.
 pub mod failover_clock;
 /// A cluster that `holdfast up` runs on this machine.

@@ -1,6 +1,6 @@
-//! Runs the commands of docs/operations.md exactly as they are printed there. A test names the beginning of a
-//! command, and fails when the document has no such command. Only what differs between machines is replaced:
-//! directories, addresses, the journal.
+//! Runs the commands of docs/operations.md, or of another page, exactly as they are printed there. A test
+//! names the beginning of a command, and fails when the document has no such command. Only what differs
+//! between machines is replaced: directories, addresses, the journal.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -11,6 +11,7 @@ const DOCUMENT: &str = include_str!("../../docs/operations.md");
 /// Runs commands of the document, as an operator would.
 pub struct Operator {
     tools: tempfile::TempDir,
+    document: &'static str,
 }
 
 impl Operator {
@@ -22,7 +23,12 @@ impl Operator {
         let tools = tempfile::tempdir().expect("a temporary directory");
         std::os::unix::fs::symlink(Path::new(binary), tools.path().join("holdfast"))
             .expect("a link to the binary");
-        Self { tools }
+        Self { tools, document: DOCUMENT }
+    }
+
+    /// The same operator with another page.
+    pub fn reading(self, document: &'static str) -> Self {
+        Self { document, ..self }
     }
 
     /// Runs the document's command that begins with `begins`, in a shell. Each pair in `replaced` replaces a
@@ -48,9 +54,13 @@ impl Operator {
         self.shell(begins, replaced).stdout(Stdio::null()).spawn().expect("a shell")
     }
 
-    fn shell(&self, begins: &str, replaced: &[(&str, &str)]) -> Command {
-        let line = command(begins);
-        let mut line = line.unwrap_or_else(|| panic!("docs/operations.md has no command {begins:?}"));
+    /// The shell that would run the document's command.
+    ///
+    /// # Panics
+    /// As [`Self::run`].
+    pub fn shell(&self, begins: &str, replaced: &[(&str, &str)]) -> Command {
+        let line = command(self.document, begins);
+        let mut line = line.unwrap_or_else(|| panic!("the page has no command {begins:?}"));
         for (from, to) in replaced {
             assert!(line.contains(from), "{from:?} is not in {line:?}");
             line = line.replace(from, to);
@@ -67,9 +77,9 @@ impl Operator {
 
 /// The first command of the document that begins with `begins`, in a code block or as inline code in a
 /// sentence.
-fn command(begins: &str) -> Option<String> {
+fn command(document: &str, begins: &str) -> Option<String> {
     let mut is_block = false;
-    for line in DOCUMENT.lines() {
+    for line in document.lines() {
         if line.trim_start().starts_with("```") {
             is_block = !is_block;
         } else if is_block && line.trim_start().starts_with(begins) {
@@ -90,10 +100,12 @@ mod tests {
     #[test]
     fn commands_are_found_in_code_blocks_and_inline_code() {
         assert_eq!(
-            command("redis-cli info persistence").as_deref(),
+            command(DOCUMENT, "redis-cli info persistence").as_deref(),
             Some("redis-cli info persistence | grep scrub")
         );
-        assert!(command("holdfast salvage").is_some_and(|line| line.contains("/var/lib/holdfast/7000")));
-        assert_eq!(command("what is no command"), None);
+        assert!(
+            command(DOCUMENT, "holdfast salvage").is_some_and(|line| line.contains("/var/lib/holdfast/7000"))
+        );
+        assert_eq!(command(DOCUMENT, "what is no command"), None);
     }
 }

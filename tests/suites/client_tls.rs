@@ -3,10 +3,11 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use holdfast_tests::certificates::make_certificates;
 use holdfast_tests::cluster::text_of;
 use holdfast_tests::ports::free_port;
 use holdfast_tests::process::Node;
@@ -18,23 +19,6 @@ struct TlsNode {
     node: Node,
     tls_port: String,
     directory: tempfile::TempDir,
-}
-
-/// Makes a certificate authority, certificates signed by it for the node and for clients, and the certificate
-/// of a stranger.
-fn make_certificates(directory: &Path) {
-    let script = "
-        new() { openssl req -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout $1.key -subj /CN=$1 \"${@:2}\" 2>&1; }
-        new ca -x509 -days 2 -out ca.crt
-        new stranger -x509 -days 2 -out stranger.crt
-        for name in node client; do
-            new $name -out $name.csr
-            printf 'subjectAltName=IP:127.0.0.1' > names
-            openssl x509 -req -in $name.csr -CA ca.crt -CAkey ca.key -CAcreateserial -days 2 -extfile names -out $name.crt 2>&1
-        done";
-    let output = Command::new("bash").args(["-euc", script]).current_dir(directory).output();
-    let output = output.expect("bash is installed");
-    assert!(output.status.success(), "{}", text_of(&output));
 }
 
 fn start_tls_node(options: &[&str]) -> TlsNode {

@@ -46,8 +46,8 @@ enum Verb {
     Down(up::DownArguments),
     /// Show the nodes of a running cluster: roles, slots, log positions, lag
     Status(status::StatusArguments),
-    /// Copy keys into a cluster, from a Redis server or from a backup that runs as a lone node
-    Import(import::ImportArguments),
+    /// Move in from Redis or Valkey, live or from files; or copy keys from a backup that runs as a lone node
+    Import(Box<import::ImportArguments>),
     /// Read the log of a stopped or running node, without changing it
     Wal(wal::WalArguments),
     /// Move slots between the masters of a running cluster, or recover a cluster that has lost a majority for

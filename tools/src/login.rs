@@ -1,11 +1,14 @@
 //! As whom a command talks to nodes, and whether under TLS.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use clap::Args;
 use redis::cluster::ClusterClientBuilder;
 use redis::{ClientTlsConfig, ConnectionInfo, IntoConnectionInfo as _, RedisConnectionInfo, TlsCertificates};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// The options of every command that talks to nodes. They are named as those of `redis-cli`.
 #[derive(Args, Clone, Default, Debug)]
@@ -20,13 +23,13 @@ pub struct Login {
     #[arg(long, help_heading = "Login")]
     pub tls: bool,
     /// The authority that has signed the nodes' certificates; default: those that this machine trusts
-    #[arg(long, value_name = "FILE", help_heading = "Login")]
+    #[arg(long, alias = "to-cacert", value_name = "FILE", help_heading = "Login")]
     pub cacert: Option<PathBuf>,
     /// A certificate to show to the nodes
-    #[arg(long, value_name = "FILE", requires = "key", help_heading = "Login")]
+    #[arg(long, alias = "to-cert", value_name = "FILE", requires = "key", help_heading = "Login")]
     pub cert: Option<PathBuf>,
     /// Its private key
-    #[arg(long, value_name = "FILE", requires = "cert", help_heading = "Login")]
+    #[arg(long, alias = "to-key", value_name = "FILE", requires = "cert", help_heading = "Login")]
     pub key: Option<PathBuf>,
 }
 
@@ -74,7 +77,33 @@ impl Login {
         })
     }
 
-    fn uses_tls(&self) -> bool {
+    /// The client's side of TLS, for a connection that the client library cannot make. `None` without TLS.
+    ///
+    /// # Errors
+    /// When a certificate cannot be read or used.
+    pub fn tls_connection(&self, host: &str) -> Result<Option<rustls::ClientConnection>> {
+        let Some(TlsCertificates { client_tls, root_cert }) = self.certificates()? else { return Ok(None) };
+        let chain = |pem: &[u8]| CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add_parsable_certificates(match root_cert {
+            Some(pem) => chain(&pem)?,
+            None => rustls_native_certs::load_native_certs().certs,
+        });
+        let builder = rustls::ClientConfig::builder_with_provider(Arc::new(holdfast_server::tls::provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots);
+        let config = match client_tls {
+            Some(own) => builder.with_client_auth_cert(
+                chain(&own.client_cert)?,
+                PrivateKeyDer::from_pem_slice(&own.client_key)?,
+            )?,
+            None => builder.with_no_client_auth(),
+        };
+        Ok(Some(rustls::ClientConnection::new(Arc::new(config), host.to_owned().try_into()?)?))
+    }
+
+    /// Whether connections are under TLS.
+    pub fn uses_tls(&self) -> bool {
         self.tls || self.cacert.is_some() || self.cert.is_some()
     }
 

@@ -55,6 +55,7 @@ impl NodeClient {
             anyhow!("{address} does not answer ({error}); check the address, and whether the node runs")
         })?;
         connection.set_read_timeout(Some(timeout))?;
+        connection.set_write_timeout(Some(timeout))?;
         let mut client = Self { connection, host: host.to_owned(), address };
         match login.auth_command().map(|words| client.call::<()>(&words)) {
             // While a first password is being set, some nodes have none yet.
@@ -97,6 +98,22 @@ impl NodeClient {
                 _ => anyhow!("{what}: {error}"),
             }
         })
+    }
+
+    /// Sends requests that are encoded already, without waiting for their replies.
+    ///
+    /// # Errors
+    /// When the connection fails.
+    pub fn send(&mut self, requests: &[u8]) -> Result<()> {
+        self.connection.send_packed_command(requests).map_err(|error| anyhow!("{}: {error}", self.address))
+    }
+
+    /// The next reply, which may be an error.
+    ///
+    /// # Errors
+    /// When the connection fails. It must not be used again.
+    pub fn receive(&mut self) -> Result<redis::Value> {
+        self.connection.recv_response().map_err(|error| anyhow!("{}: {error}", self.address))
     }
 
     /// Whether the node belongs to a cluster, or could.

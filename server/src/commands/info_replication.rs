@@ -7,7 +7,9 @@ use holdfast_cluster::view::View;
 use holdfast_replication::{LinkState, OwnPart, SyncState};
 
 use crate::config::WriteAck;
+use crate::followers::Follower;
 use crate::node::Node;
+use crate::platform;
 
 /// Writes all fields, with one call of `field` for each.
 pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
@@ -60,6 +62,18 @@ pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
                 u8::from(in_sync(replica.node)),
             ),
         );
+    }
+    let (followers, now_ms) = (node.followers.connected(), platform::monotonic_ms());
+    for (index, Follower { address, place, is_online, heard_ms, .. }) in followers.into_iter().enumerate() {
+        let (ip, port, lag) = (address.ip(), address.port(), now_ms.saturating_sub(heard_ms) / 1000);
+        let (state, offset) = (if is_online { "online" } else { "copy" }, place.lsn);
+        field(
+            &format!("follower{index}"),
+            format_args!("ip={ip},port={port},state={state},offset={offset},lag={lag}"),
+        );
+    }
+    if let Some(source) = node.store.slots().filled_from() {
+        field("filled_from", format_args!("{source}"));
     }
     let register = view.as_ref().and_then(|view| view.registry.shard_of(node.store.node_id()));
     if let Some((_, register)) = register {

@@ -65,7 +65,7 @@ pub mod time;
 pub mod module;
 /// SAVE BGSAVE BGREWRITEAOF LASTSAVE SHUTDOWN.
 pub mod checkpoints;
-/// ROLE and REPLICAOF.
+/// ROLE, REPLICAOF, REPLCONF, PSYNC and SYNC.
 pub mod replication;
 /// FAILOVER.
 pub mod failover;

@@ -1,4 +1,4 @@
-//! ROLE and REPLICAOF.
+//! ROLE and REPLICAOF; and REPLCONF, PSYNC and SYNC, with which a Redis server follows this node.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use holdfast_replication::Standalone;
 use holdfast_replication::standalone::STREAM_PORT_OFFSET;
 
-use crate::command_table::arguments::integer;
+use crate::command_table::arguments::{integer, is};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, Next, NodeContext, encoded};
 use crate::platform;
@@ -104,7 +104,7 @@ fn find_master(host: &str, port: u16) -> Result<SocketAddr, String> {
     };
     match is_other {
         true => Err(format!(
-            "ERR {master} is no holdfast node that can be followed. To copy a Redis or Valkey server's keys, use: holdfast import --from {master}"
+            "ERR {master} is no holdfast node that can be followed. To copy a Redis or Valkey server's keys, use: holdfast import --from {master} --follow"
         )),
         false => Ok(master),
     }
@@ -117,4 +117,46 @@ fn follow(standalone: &Standalone, master: SocketAddr) -> &'static str {
     }
     standalone.follow(master);
     "OK"
+}
+
+/// REPLCONF option value [option value …]
+pub fn replconf(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    let (pairs, []) = context.call.arguments[1..].as_chunks() else { return Err(CommandError::Syntax) };
+    let wishes = &mut context.session.follower;
+    for [option, value] in pairs {
+        match &option.to_ascii_lowercase()[..] {
+            b"listening-port" => wishes.port = u16::try_from(integer(value)?).unwrap_or(0),
+            b"rdb-only" => wishes.is_file_only = integer(value)? != 0,
+            b"rdb-filter-only" if is(value, "functions") => wishes.is_functions_only = true,
+            b"capa"
+            | b"ip-address"
+            | b"version"
+            | b"set-cluster-node-id"
+            | b"rdb-no-compress"
+            | b"rdb-no-checksum" => {}
+            _ => {
+                let text = format!("ERR Unrecognized REPLCONF option: {}", option.escape_ascii());
+                return Err(CommandError::Text(text.into()));
+            }
+        }
+    }
+    context.call.reply.ok();
+    Ok(Next::Reply)
+}
+
+/// PSYNC id offset, SYNC. The connection takes no more commands; `connection/feeding.rs` answers.
+pub fn sync(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    let wishes = &mut context.session.follower;
+    wishes.goes_on_at = match context.call.arguments {
+        _ if context.in_transaction => return Err(CommandError::NotInTransaction),
+        [_] => None,
+        [_, id, offset] => Some((String::from_utf8_lossy(id).into_owned(), integer(offset)?)),
+        _ => {
+            return Err(CommandError::Text(
+                "ERR A Redis server cannot hand its role over to holdfast".into(),
+            ));
+        }
+    };
+    wishes.has_asked = true;
+    Ok(Next::Close)
 }

@@ -5,7 +5,8 @@ use holdfast_ids::DATABASE_COUNT_MAX;
 use holdfast_storage::types::stream::Retention;
 
 use super::settings::{
-    AppendFsync, Config, EndpointType, LogFormat, LogLevel, MaxmemoryPolicy, TlsAuthClients, WriteAck,
+    AppendFsync, Config, EndpointType, LogFormat, LogLevel, MaxmemoryPolicy, RdbFormat, TlsAuthClients,
+    WriteAck,
 };
 use super::value_kind::ValueKind;
 
@@ -313,6 +314,7 @@ pub static DIRECTIVES: &[Directive] = &[
         .not_needed("a checkpoint is taken when the log has grown by checkpoint-log-size"),
     text("dbfilename", "dump.rdb").fixed().not_needed(LOG_INSTEAD),
     flag("stop-writes-on-bgsave-error", "yes").not_needed("writes stop when they cannot be logged"),
+    row("rdb-format", ValueKind::OneOf(RdbFormat::NAMES), "redis"),
     flag("rdbcompression", "yes").not_needed(LOG_INSTEAD),
     flag("rdbchecksum", "yes").fixed().not_needed(LOG_INSTEAD),
     row("rdb-version-check", ValueKind::OneOf(&["strict", "relaxed"]), "strict").not_needed(LOG_INSTEAD),

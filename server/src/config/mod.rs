@@ -27,7 +27,7 @@ pub use file::{ConfigError, ConfigErrors, Invocation, Line, Source, secret_lines
 pub use key_events::KeyEvents;
 pub use settings::{
     AppendFsync, Config, DebugCommand, EndpointType, LogFormat, LogLevel, MaxmemoryPolicy, MemoryShare,
-    OutputLimit, OutputLimits, TlsAuthClients, WriteAck,
+    OutputLimit, OutputLimits, RdbFormat, TlsAuthClients, WriteAck,
 };
 pub use shared::{SetError, SharedConfig};
 pub use value_kind::host_and_port;

@@ -74,6 +74,7 @@ const NOTES: &[(&str, &str)] = &[
          `appendonly no`: everything is logged before it is answered, so that a kill -9 loses nothing.",
     ),
     ("wal-segment-size", OWN),
+    ("rdb-format", "holdfast's own."),
     ("wal-retain-size", "holdfast's own; in place of `repl-backlog-size`, on disk."),
     (
         "checkpoint-log-size",

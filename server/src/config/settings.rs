@@ -220,6 +220,16 @@ choice! {
 }
 
 choice! {
+    /// Which servers read a file with fields that expire.
+    RdbFormat {
+        /// Redis 7.4 and later.
+        Redis "redis",
+        /// Valkey 9 and later.
+        Valkey "valkey",
+    }
+}
+
+choice! {
     /// How clients are told an address.
     EndpointType {
         /// The address.
@@ -418,6 +428,8 @@ settings! {
     masterauth: String = "masterauth",
     /// Without a cluster: seconds of silence after which master and replica close their connection.
     repl_timeout: u64 = "repl-timeout",
+    /// Which servers can read what `redis-cli --rdb` gets, if fields of hashes expire. Otherwise all can.
+    rdb_format: RdbFormat = "rdb-format",
     /// Whether this is a cluster node.
     cluster_enabled: bool = "cluster-enabled",
     /// Port of the bus; 0 for 10000 above `port`.

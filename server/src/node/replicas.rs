@@ -21,10 +21,26 @@ impl Node {
     /// Checks whether a write may run now.
     ///
     /// # Errors
+    /// As [`Self::may_append`], and READONLY while an import fills the node.
+    #[inline]
+    pub fn may_write(&self, config: &Config) -> Result<(), CommandError> {
+        self.may_append(config)?;
+        if self.store.slots().is_being_filled() { Err(self.being_filled()) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn being_filled(&self) -> CommandError {
+        let source = self.store.slots().filled_from().unwrap_or_default();
+        CommandError::Text(format!("READONLY this node is being filled from {source}").into())
+    }
+
+    /// Checks whether this node may change its data now.
+    ///
+    /// # Errors
     /// READONLY on a replica, MISCONF when the log takes no records, NOREPLICAS when too few replicas are
     /// good.
     #[inline]
-    pub fn may_write(&self, config: &Config) -> Result<(), CommandError> {
+    pub fn may_append(&self, config: &Config) -> Result<(), CommandError> {
         match self.store.log().health() {
             LogHealth::Good => {}
             unwell => return Err(CommandError::misconf(&unwell)),

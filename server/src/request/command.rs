@@ -14,7 +14,7 @@ use crate::dispatch::Handler;
 use crate::node::Node;
 use crate::reply_gate::Output;
 use crate::session::Session;
-use crate::{migrate, scripting};
+use crate::{fill, migrate, scripting};
 
 /// Runs a command that is not part of a transaction.
 pub(super) fn run_alone(
@@ -88,7 +88,10 @@ pub(super) fn run_call<'c>(
                 scripting::command(node, session, context, *command).map(|()| Next::Reply)
             }
             (Handler::Migrate, Within::Request, _) => migrate::command(node, session, context),
-            (Handler::Migrate, ..) => Err(CommandError::NotInTransaction),
+            (Handler::Fill, Within::Request, _) => {
+                fill::command(node, session, context).map(|()| Next::Reply)
+            }
+            (Handler::Migrate | Handler::Fill, ..) => Err(CommandError::NotInTransaction),
             (_, Within::Request, Some(sets)) => sets.run(node, session, call.id, context),
             _ => Err(CommandError::Partitioned),
         }

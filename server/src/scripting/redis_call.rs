@@ -173,7 +173,9 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         let call = Call::new(id, spec, words);
         let handler = call.handler;
         let is_denied = spec.has(Flag::NoScript) && !self.node.scripts_may_call_all();
-        if is_denied || matches!(handler, Handler::Transaction | Handler::Script(_) | Handler::Migrate) {
+        if is_denied
+            || matches!(handler, Handler::Transaction | Handler::Script(_) | Handler::Migrate | Handler::Fill)
+        {
             return Err(text("ERR This Redis command is not allowed from script"));
         }
         if !self.session.login.needs_no_check() {

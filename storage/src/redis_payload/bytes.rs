@@ -17,6 +17,8 @@ pub struct Reader<'p> {
     bytes: Bytes<'p>,
     /// The bytes left of [`GROWTH_BYTES_MAX`].
     growth: usize,
+    /// More bytes were asked for than there are.
+    is_short: bool,
 }
 
 /// The first bytes of a string, which tell its length or its encoding.
@@ -29,7 +31,22 @@ enum Front {
 impl<'p> Reader<'p> {
     /// Reads from these bytes.
     pub fn new(bytes: &'p [u8]) -> Self {
-        Self { bytes: Bytes(bytes), growth: GROWTH_BYTES_MAX }
+        Self { bytes: Bytes(bytes), growth: GROWTH_BYTES_MAX, is_short: false }
+    }
+
+    /// Reads from a part of a file, which an operator has chosen. Its values may grow without a limit.
+    pub fn of_file(bytes: &'p [u8]) -> Self {
+        Self { growth: usize::MAX, ..Self::new(bytes) }
+    }
+
+    /// The number of bytes that were not read.
+    pub fn left(&self) -> usize {
+        self.bytes.0.len()
+    }
+
+    /// Whether reading has failed because the bytes ended.
+    pub fn is_short(&self) -> bool {
+        self.is_short
     }
 
     /// Whether all bytes were read.
@@ -39,17 +56,23 @@ impl<'p> Reader<'p> {
 
     /// The next byte.
     pub fn byte(&mut self) -> Option<u8> {
-        self.bytes.byte()
+        self.array().map(|[byte]| byte)
     }
 
     /// The next `length` bytes.
     pub fn take(&mut self, length: usize) -> Option<&'p [u8]> {
+        self.is_short |= length > self.left();
         self.bytes.take(length)
+    }
+
+    /// The next `N` bytes.
+    pub fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        self.take(N)?.first_chunk().copied()
     }
 
     /// The next eight bytes, a time or a score.
     pub fn word(&mut self) -> Option<[u8; 8]> {
-        self.bytes.array()
+        self.array()
     }
 
     /// Notes that the value takes this many bytes more than its payload; `None` when that is too much.
@@ -64,8 +87,8 @@ impl<'p> Reader<'p> {
         Some(match (first >> 6, first) {
             (0, _) => Front::Length(low.into()),
             (1, _) => Front::Length(u16::from_be_bytes([low, self.byte()?]).into()),
-            (_, 0x80) => Front::Length(u32::from_be_bytes(self.bytes.array()?).into()),
-            (_, 0x81) => Front::Length(u64::from_be_bytes(self.bytes.array()?)),
+            (_, 0x80) => Front::Length(u32::from_be_bytes(self.array()?).into()),
+            (_, 0x81) => Front::Length(u64::from_be_bytes(self.array()?)),
             (3, _) => Front::Special(low),
             _ => return None,
         })
@@ -87,9 +110,9 @@ impl<'p> Reader<'p> {
     pub fn string(&mut self) -> Option<Cow<'p, [u8]>> {
         let number: i64 = match self.front()? {
             Front::Length(length) => return self.take(usize::try_from(length).ok()?).map(Cow::Borrowed),
-            Front::Special(0) => i8::from_le_bytes(self.bytes.array()?).into(),
-            Front::Special(1) => i16::from_le_bytes(self.bytes.array()?).into(),
-            Front::Special(2) => i32::from_le_bytes(self.bytes.array()?).into(),
+            Front::Special(0) => i8::from_le_bytes(self.array()?).into(),
+            Front::Special(1) => i16::from_le_bytes(self.array()?).into(),
+            Front::Special(2) => i32::from_le_bytes(self.array()?).into(),
             Front::Special(3) => return self.packed_string().map(Cow::Owned),
             Front::Special(_) => return None,
         };

@@ -35,12 +35,25 @@ const fn tables() -> [[u64; 256]; 8] {
 
 /// The CRC of these bytes.
 pub fn crc64(bytes: &[u8]) -> u64 {
+    crc64_after(0, bytes)
+}
+
+/// The CRC of earlier bytes, whose CRC is `crc`, and of these.
+pub fn crc64_after(crc: u64, bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks();
-    let crc = words.iter().fold(0, |crc, word| {
+    let crc = words.iter().fold(crc, |crc, word| {
         let mixed = (crc ^ u64::from_le_bytes(*word)).to_le_bytes();
         mixed.iter().zip(TABLES.iter().rev()).fold(0, |crc, (byte, table)| crc ^ table[usize::from(*byte)])
     });
     rest.iter().fold(crc, |crc, byte| TABLES[0][usize::from(crc as u8 ^ byte)] ^ (crc >> 8))
+}
+
+/// Appends this version and the CRC to a payload's type and contents.
+pub fn seal(mut payload: Vec<u8>, version: u16) -> Vec<u8> {
+    payload.extend_from_slice(&version.to_le_bytes());
+    let crc = crc64(&payload);
+    payload.extend_from_slice(&crc.to_le_bytes());
+    payload
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ pub(super) const SET: u8 = 2;
 pub(super) const SORTED_SET_DIGITS: u8 = 3;
 pub(super) const HASH: u8 = 4;
 pub(super) const SORTED_SET: u8 = 5;
+pub(super) const MODULE_VALUE: u8 = 7;
 pub(super) const LIST_ZIPLIST: u8 = 10;
 pub(super) const SET_INTSET: u8 = 11;
 pub(super) const SORTED_SET_ZIPLIST: u8 = 12;
@@ -25,3 +26,24 @@ pub(super) const STREAM_8_8: u8 = 27;
 
 /// Only in Valkey's payloads. Their kinds from this number on are other ones than Redis's.
 pub(super) const VALKEY_EXPIRING_HASH: u8 = 22;
+
+/// The version of Redis 5 to 6.2.
+pub(super) const VERSION: u16 = 9;
+/// That of Redis 7.0.
+pub(super) const VERSION_7_0: u16 = 10;
+/// That of Redis 7.4.
+const VERSION_7_4: u16 = 12;
+/// That of Redis 8.8. A higher version is refused, unless it is Valkey's.
+pub(super) const VERSION_MAX: u16 = 14;
+/// That of Valkey 9.
+pub(super) const VERSION_OF_VALKEY: u16 = 80;
+
+/// The oldest version that has this kind, of those that are written.
+pub(super) fn first_version(kind: u8) -> u16 {
+    match kind {
+        STREAM_7_0 => VERSION_7_0,
+        EXPIRING_HASH => VERSION_7_4,
+        VALKEY_EXPIRING_HASH => VERSION_OF_VALKEY,
+        _ => VERSION,
+    }
+}

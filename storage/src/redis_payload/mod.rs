@@ -13,9 +13,10 @@
 //!  2 set        = count | string…
 //!  4 hash       = count | (field string | value string)…
 //!  5 sorted set = count | (member string | score f64)…
-//! 15 stream     = see `stream.rs`
+//! 15, 19 stream = see `stream.rs`
 //! 24 hash       = first expiry u64 | count | (expiry | field string | value string)…
 //!                 expiry in ms since the first one, plus 1; 0: this field does not expire. Since Redis 7.4
+//! 22 hash       = count | (field string | value string | expiry i64)…          ms since 1970 or -1. Only in version 80
 //!
 //! only read                                                      ziplist, listpack and intset: see `compact_lists.rs`
 //!  3 sorted set = count | (member string | length u8 | score in digits)…        length 253: NaN, 254: inf, 255: -inf
@@ -25,8 +26,7 @@
 //! 12 sorted set = string: ziplist               17 sorted set = string: listpack               member, score
 //! 13 hash       = string: ziplist               16 hash = string: listpack                     field, value
 //! 25 hash       = first expiry u64 | string: listpack            field, value, expiry in ms since 1970 or 0. Since Redis 7.4
-//! 19, 21, 26, 27 stream = see `stream.rs`
-//! 22 hash       = count | (field string | value string | expiry i64)…          ms since 1970 or -1. Only in version 80
+//! 21, 26, 27 stream = see `stream.rs`
 //! ```
 //!
 //! A value is written in the oldest form that can express it, so that older versions of Redis can read it,
@@ -52,20 +52,14 @@ mod stream;
 mod read;
 /// Writes a value as a payload's type and contents.
 mod write;
+/// FORMAT: a file with all values (RDB).
+pub mod file;
 
 use crate::types::{Value, ValueRef};
 
 use bytes::Reader;
-use kinds::EXPIRING_HASH;
-
-/// The version of a payload whose type Redis 5 knows.
-const VERSION: u16 = 9;
-/// The version of a payload with [`EXPIRING_HASH`].
-const VERSION_7_4: u16 = 12;
-/// That of Redis 8.8. A payload with a higher version is refused, unless it is Valkey's.
-const VERSION_MAX: u16 = 14;
-/// That of Valkey 9.
-const VERSION_OF_VALKEY: u16 = 80;
+use kinds::{VERSION_MAX, VERSION_OF_VALKEY};
+pub use write::FieldExpiry;
 
 /// Why a payload was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -98,16 +92,18 @@ pub fn read(payload: &[u8]) -> Result<Value, PayloadFault> {
 
 /// The payload of a value as it is at `now_ms`; `None` for a hash whose fields have all expired.
 pub fn write(value: ValueRef<'_>, now_ms: u64) -> Option<Vec<u8>> {
-    write::value(value, now_ms).map(seal)
+    write_as(value, now_ms, FieldExpiry::AsRedis)
+}
+
+/// As [`write`], with this form of fields that expire.
+pub fn write_as(value: ValueRef<'_>, now_ms: u64, form: FieldExpiry) -> Option<Vec<u8>> {
+    write::value(value, now_ms, form).map(seal)
 }
 
 /// Appends version and CRC to a payload's type and contents.
-pub fn seal(mut payload: Vec<u8>) -> Vec<u8> {
-    let version = if payload.first() == Some(&EXPIRING_HASH) { VERSION_7_4 } else { VERSION };
-    payload.extend_from_slice(&version.to_le_bytes());
-    let crc = checksum::crc64(&payload);
-    payload.extend_from_slice(&crc.to_le_bytes());
-    payload
+pub fn seal(payload: Vec<u8>) -> Vec<u8> {
+    let version = kinds::first_version(payload.first().copied().unwrap_or_default());
+    checksum::seal(payload, version)
 }
 
 #[cfg(test)]

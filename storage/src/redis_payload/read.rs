@@ -21,7 +21,12 @@ const EXPIRY_MS_MAX: u64 = 1 << 48;
 
 /// Reads a type and a value of it.
 pub fn value(reader: &mut Reader<'_>, is_valkeys: bool) -> Option<Value> {
-    match reader.byte()? {
+    contents(reader.byte()?, reader, is_valkeys)
+}
+
+/// Reads a value of this type.
+pub fn contents(kind: u8, reader: &mut Reader<'_>, is_valkeys: bool) -> Option<Value> {
+    match kind {
         VALKEY_EXPIRING_HASH if is_valkeys => {
             valkeys_hash(reader).filter(|hash| !hash.is_empty()).map(Value::Hash)
         }

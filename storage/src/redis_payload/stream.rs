@@ -16,15 +16,15 @@
 //! ```
 //!
 //! Parts in [] exist since type 19 (Redis 7.0), in {} since 21 (7.2), in <> since 26 (8.6), in «» since 27
-//! (8.8). Flag 1 marks a deleted entry. Streams are written as type 15. The reader estimates what this type
-//! does not have, as Redis does. The type has no place for the messages that a stream remembers, nor for
-//! entries without a consumer.
+//! (8.8). Flag 1 marks a deleted entry. The reader estimates what type 15 does not have, as Redis does. A
+//! stream is written as type 15 if these estimates are right, else as type 19. Neither has a place for the
+//! messages that a stream remembers, nor for entries without a consumer.
 
 use std::borrow::Cow;
 
 use super::bytes::{Reader, Writer};
 use super::compact_lists::{CompactReader, ListpackWriter};
-use super::kinds::{STREAM, STREAM_7_2, STREAM_8_6, STREAM_8_8};
+use super::kinds::{STREAM, STREAM_7_0, STREAM_7_2, STREAM_8_6, STREAM_8_8};
 use crate::log::ELEMENT_BYTES_MAX;
 use crate::types::StringRef;
 use crate::types::stream::{Counters, Group, Retention, Stream, StreamEntry, StreamId};
@@ -190,8 +190,13 @@ fn read_group(kind: u8, reader: &mut Reader<'_>, stream: &mut Stream) -> Option<
     (stream.group(&group)?.pending_len() == pending.len()).then_some(())
 }
 
-/// Writes a stream without its type.
+/// Writes a stream with its type.
 pub fn write(stream: &Stream, writer: &mut Writer) {
+    let Counters { last_id, added, max_deleted } = stream.counters();
+    let has_counters = added != stream.len() as u64
+        || max_deleted != StreamId::MIN
+        || stream.groups().any(|(_, group)| group.entries_read() != stream.added_up_to(group.last_id()));
+    writer.0.push(if has_counters { STREAM_7_0 } else { STREAM });
     let nodes = nodes(stream);
     writer.number(nodes.len() as u64);
     for (id, listpack) in nodes {
@@ -200,13 +205,22 @@ pub fn write(stream: &Stream, writer: &mut Writer) {
         writer.string(&listpack);
     }
     writer.number(stream.len() as u64);
-    write_id(stream.counters().last_id, writer);
+    write_id(last_id, writer);
+    if has_counters {
+        write_id(stream.first_entry_id(), writer);
+        write_id(max_deleted, writer);
+        writer.number(added);
+    }
     writer.number(stream.groups().len() as u64);
     for (name, group) in stream.groups() {
         writer.string(name);
+        write_id(group.last_id(), writer);
+        if has_counters {
+            writer.number(group.entries_read().unwrap_or(u64::MAX));
+        }
         match group.released_len() {
-            0 => write_group(group, writer),
-            _ => write_group(&group.without_released(), writer),
+            0 => write_pending(group, writer),
+            _ => write_pending(&group.without_released(), writer),
         }
     }
 }
@@ -269,8 +283,7 @@ fn node(entries: &[StreamEntry<'_>]) -> Option<(StreamId, Vec<u8>)> {
     Some((first.id, listpack.finish()))
 }
 
-fn write_group(group: &Group, writer: &mut Writer) {
-    write_id(group.last_id(), writer);
+fn write_pending(group: &Group, writer: &mut Writer) {
     writer.number(group.pending_len() as u64);
     for pending in group.pending_from(StreamId::MIN) {
         write_whole_id(pending.id, writer);

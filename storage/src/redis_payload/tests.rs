@@ -1,5 +1,6 @@
 //! Payloads that Redis wrote, and bytes that are no payload.
 
+use super::kinds::EXPIRING_HASH;
 use super::*;
 use crate::types::digest::of_value;
 use crate::types::stream::StreamId;

@@ -1,12 +1,23 @@
 //! Writes a value as a payload's type and contents.
 
 use super::bytes::Writer;
-use super::kinds::{EXPIRING_HASH, HASH, LIST, SET, SORTED_SET, STREAM, STRING};
+use super::kinds::{EXPIRING_HASH, HASH, LIST, SET, SORTED_SET, STRING, VALKEY_EXPIRING_HASH};
 use super::stream;
 use crate::types::{Hash, ValueRef};
 
+/// How the expiry times of a hash's fields are written. No form is read by both Redis and Valkey.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FieldExpiry {
+    /// As Redis 7.4 does.
+    AsRedis,
+    /// As Valkey 9 does.
+    AsValkey,
+    /// Not at all.
+    LeftOut,
+}
+
 /// The type and the contents; `None` for a hash whose fields have all expired at `now_ms`.
-pub fn value(value: ValueRef<'_>, now_ms: u64) -> Option<Vec<u8>> {
+pub fn value(value: ValueRef<'_>, now_ms: u64, form: FieldExpiry) -> Option<Vec<u8>> {
     let mut writer = Writer::default();
     let begin = |writer: &mut Writer, kind, count: usize| {
         writer.0.push(kind);
@@ -32,24 +43,25 @@ pub fn value(value: ValueRef<'_>, now_ms: u64) -> Option<Vec<u8>> {
                 writer.word(score.to_bits());
             }
         }
-        ValueRef::Hash(fields) => hash(&mut writer, fields, now_ms)?,
-        ValueRef::Stream(entries) => {
-            writer.0.push(STREAM);
-            stream::write(entries, &mut writer);
-        }
+        ValueRef::Hash(fields) => hash(&mut writer, fields, now_ms, form)?,
+        ValueRef::Stream(entries) => stream::write(entries, &mut writer),
     }
     Some(writer.0)
 }
 
-fn hash(writer: &mut Writer, hash: &Hash, now_ms: u64) -> Option<()> {
+fn hash(writer: &mut Writer, hash: &Hash, now_ms: u64, form: FieldExpiry) -> Option<()> {
     let live = hash.at(now_ms)?;
     let mut first_ms = None;
-    if hash.volatile_len() > 0 {
+    if hash.volatile_len() > 0 && form != FieldExpiry::LeftOut {
         first_ms = live.iter().filter_map(|(field, _)| hash.expiry_ms(field)).min();
     }
-    writer.0.push(if first_ms.is_some() { EXPIRING_HASH } else { HASH });
-    if let Some(first_ms) = first_ms {
-        writer.word(first_ms);
+    let is_valkeys = first_ms.take_if(|_| form == FieldExpiry::AsValkey).is_some();
+    match first_ms {
+        Some(first_ms) => {
+            writer.0.push(EXPIRING_HASH);
+            writer.word(first_ms);
+        }
+        None => writer.0.push(if is_valkeys { VALKEY_EXPIRING_HASH } else { HASH }),
     }
     writer.number(live.len() as u64);
     for (field, value) in live.iter() {
@@ -58,6 +70,9 @@ fn hash(writer: &mut Writer, hash: &Hash, now_ms: u64) -> Option<()> {
         }
         writer.string(field);
         writer.string(value);
+        if is_valkeys {
+            writer.word(hash.expiry_ms(field).unwrap_or(u64::MAX));
+        }
     }
     Some(())
 }

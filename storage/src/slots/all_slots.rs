@@ -13,6 +13,8 @@ use super::slot::{MoveState, ReplayError, Slot};
 use super::watch::WatchFlag;
 use crate::log::format::view_checked_record;
 use crate::log::{MORE_FOLLOWS, RecordKind, RecordView};
+use crate::slot_moves::FILLING;
+use crate::types::ValueRef;
 use crate::types::prefetch::prefetch_all;
 use crate::types::table::KeyInElement;
 
@@ -30,6 +32,9 @@ pub struct Slots {
     /// Set while commands must not change anything, because another node is the slots' master or is about to
     /// be.
     closed: AtomicBool,
+    /// The text of the note [`FILLING`], and whether there is one.
+    filled_from: Mutex<Option<String>>,
+    is_being_filled: AtomicBool,
     /// Number of slots in [`MoveState::ArrivedUndecided`].
     undecided: AtomicUsize,
     /// The subscriber to all changes. It is notified from [`Self::observe`] on.
@@ -49,6 +54,8 @@ impl Default for Slots {
             memory_bytes: AtomicI64::new(0),
             expired_fields: AtomicU64::new(0),
             closed: AtomicBool::new(false),
+            filled_from: Mutex::default(),
+            is_being_filled: AtomicBool::new(false),
             undecided: AtomicUsize::new(0),
             observer: OnceLock::new(),
             is_observed: AtomicBool::new(false),
@@ -144,7 +151,7 @@ impl Slots {
     }
 
     /// Calls `work` with the slot, unless the slot is locked.
-    pub(crate) fn with_if_unlocked(&self, id: SlotId, work: impl FnOnce(&Slot)) {
+    pub fn with_if_unlocked(&self, id: SlotId, work: impl FnOnce(&Slot)) {
         if let Some(slot) = self.slots[id.index()].try_lock() {
             work(&slot);
         }
@@ -340,8 +347,34 @@ impl Slots {
         }
         if slot.take_system_change() {
             self.system_version.fetch_add(1, Ordering::Release);
+            self.follow_filling_note(slot);
         }
         added_bytes
+    }
+
+    #[cold]
+    fn follow_filling_note(&self, slot: &mut Slot) {
+        let source = match slot.keyspace(DatabaseId::SYSTEM).peek(FILLING, 0) {
+            Some(ValueRef::String(text)) => {
+                Some(String::from_utf8_lossy(text.bytes(&mut itoa::Buffer::new())).into_owned())
+            }
+            _ => None,
+        };
+        if std::mem::replace(&mut slot.has_filling_note, source.is_some()) || source.is_some() {
+            *self.filled_from.lock() = source;
+            self.is_being_filled.store(slot.has_filling_note, Ordering::SeqCst);
+        }
+    }
+
+    /// Whether an import fills this node. Then nothing else may change its data.
+    #[inline]
+    pub fn is_being_filled(&self) -> bool {
+        self.is_being_filled.load(Ordering::Relaxed)
+    }
+
+    /// The source of the import that fills this node.
+    pub fn filled_from(&self) -> Option<String> {
+        self.filled_from.lock().clone()
     }
 
     /// Applies a record of the log or of the master. Returns `false` for a record that the slot has already,

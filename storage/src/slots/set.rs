@@ -23,6 +23,7 @@ pub use super::uncommitted::Refusal;
 use super::uncommitted::Uncommitted;
 use crate::keyspace::{ExpiredFields, Keyspace};
 use crate::log::Log;
+use crate::slot_copy::CopyNumber;
 use crate::slot_moves;
 use crate::slot_records::SlotRecords;
 use crate::types::ValueRef;
@@ -269,6 +270,11 @@ impl LockedSlots<'_> {
         self.now_ms
     }
 
+    /// Sets the time for the commands that follow, and for the records.
+    pub fn set_now_ms(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+    }
+
     /// The held slots, ascending.
     pub fn ids(&self) -> impl Iterator<Item = SlotId> + '_ {
         self.held.iter().map(|held| held.id)
@@ -513,6 +519,18 @@ impl LockedSlots<'_> {
     /// empty.
     pub fn has_arriving(&self) -> bool {
         self.held.iter().any(|held| held.slot.move_state == MoveState::Arriving)
+    }
+
+    /// Whether a held slot is on its way to or from another shard, or has not been cleaned up since.
+    pub fn has_moving(&self) -> bool {
+        let has_note = |slot: &Slot| slot.keyspace(DatabaseId::SYSTEM).contains(slot_moves::MOVING, 0);
+        self.held.iter().any(|held| held.slot.move_state != MoveState::None || has_note(&held.slot))
+    }
+
+    /// Begins a copy of each held slot that is not empty.
+    pub(crate) fn begin_copies(&mut self) -> Vec<(SlotId, CopyNumber)> {
+        let has_data = |held: &&mut Held<'_>| held.slot.databases().any(|(_, keys)| !keys.is_empty());
+        self.held.iter_mut().filter(has_data).map(|held| (held.id, held.slot.begin_copy())).collect()
     }
 
     /// Whether this slot is held.

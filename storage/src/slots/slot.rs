@@ -73,6 +73,8 @@ pub struct Slot {
     pub(super) heeds_note: bool,
     /// Something in [`DatabaseId::SYSTEM`] has changed since the last [`Self::take_system_change`].
     has_system_change: bool,
+    /// The totals know that this slot has the note [`slot_moves::FILLING`].
+    pub(super) has_filling_note: bool,
     /// See [`Self::reserve_for_keys`].
     expected_keys: usize,
     /// An image is being loaded; until it is complete, the totals do not count its keys.
@@ -515,9 +517,9 @@ impl Database {
     }
 }
 
-/// Whether the mutation is about a note of [`crate::slot_moves`], not about a function library.
+/// Whether the mutation is about a note that concerns only its slot, and not the whole node.
 fn is_note(mutation: &Mutation<'_>) -> bool {
-    mutation.key().is_some_and(slot_moves::is_note)
+    mutation.key().is_some_and(|key| slot_moves::is_note(key) && key != slot_moves::FILLING)
 }
 
 /// Applies a mutation to keys some of which clients watch or are blocked on.

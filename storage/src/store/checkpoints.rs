@@ -130,14 +130,15 @@ impl Store {
 
     fn oldest_to_keep(&self, checkpoint_lsn: Lsn) -> Lsn {
         let needed = *self.needed_by_replicas.lock();
+        let both = [needed, *self.needed_by_followers.lock()];
         // A replica that lacks this log can copy everything. A node with a full disk can do nothing else.
         let is_full = self.log.health() == LogHealth::NoSpace;
         let retain_bytes = if is_full { 0 } else { self.retain_bytes.load(Ordering::Relaxed) };
         let oldest = oldest_to_keep(&LogUsers {
             checkpoint_lsn,
-            copies: needed.for_full_copy.into_iter().collect(),
+            copies: both.iter().filter_map(|needed| needed.for_full_copy).collect(),
             copy_bytes: retain_bytes.saturating_add(COPY_LOG_PER_DATA * self.slots.memory_bytes()),
-            lagging_replicas: needed.for_lagging_replicas.into_iter().collect(),
+            lagging_replicas: both.iter().filter_map(|needed| needed.for_lagging_replicas).collect(),
             end_lsn: self.log.positions().written_lsn(),
             retain_bytes,
         });

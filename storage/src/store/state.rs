@@ -82,6 +82,7 @@ pub struct Store {
     pub(super) checkpoint_log_size: AtomicU64,
     pub(super) retain_bytes: AtomicU64,
     pub(super) needed_by_replicas: parking_lot::Mutex<NeededByReplicas>,
+    pub(super) needed_by_followers: parking_lot::Mutex<NeededByReplicas>,
     /// Held during a checkpoint, and while the data are replaced: a checkpoint must not make images of data
     /// that are being removed.
     pub(super) maintaining: LongMutex<()>,
@@ -192,6 +193,11 @@ impl Store {
     /// Sets which part of the log the replicas still need.
     pub fn set_needed_by_replicas(&self, needed: NeededByReplicas) {
         *self.needed_by_replicas.lock() = needed;
+    }
+
+    /// Sets which part of the log is needed by Redis servers that follow this shard.
+    pub fn set_needed_by_followers(&self, needed: NeededByReplicas) {
+        *self.needed_by_followers.lock() = needed;
     }
 
     /// All records that end at or below this LSN are applied to the slots. A master applies a record before

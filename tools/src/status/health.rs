@@ -342,6 +342,9 @@ fn state_of_answering_node(
         if !line.slots.is_empty() && get("min_replicas_missing").is_some_and(|count| count != "0") {
             return (TOO_FEW_REPLICAS.to_owned(), false);
         }
+        if let Some(source) = get("filled_from") {
+            return (format!("TAKES NO WRITES: import from {source}"), false);
+        }
         return ("ok".to_owned(), true);
     }
     if master.is_none() {
@@ -416,7 +419,9 @@ mod tests {
         let is_well = |more: &str| states(Some(&format!("{master} {more}")), Some(replica)).2;
         let full = "used_memory:200 maxmemory:100 maxmemory_policy:volatile-lru db0:keys=5,expires=";
         assert!(is_well("cluster_can_vote:1 min_replicas_missing:0") && is_well(&format!("{full}1")));
-        for trouble in ["cluster_can_vote:0", "min_replicas_missing:1", &format!("{full}0")] {
+        for trouble in
+            ["cluster_can_vote:0", "min_replicas_missing:1", "filled_from:a:1", &format!("{full}0")]
+        {
             assert!(!is_well(trouble), "{trouble}");
         }
         let barred = crate::nodes::parse_nodes(&NODES.replace("slave", "slave,nofailover"));

@@ -104,6 +104,11 @@ pub fn pfcount(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
+/// The count of a string that is a sketch. Servers may store the same sketch as different bytes.
+pub fn count_of(string: StringRef<'_>) -> Option<u64> {
+    Sketch::read(string).and_then(|sketch| sketch.count()).ok()
+}
+
 /// The highest rank of each register over all keys, and whether any of the sketches is dense.
 fn merged(data: &LockedSlots<'_>, keys: &[&[u8]]) -> CommandResult<(Registers, bool)> {
     let mut registers = [0; REGISTERS];

@@ -1,0 +1,411 @@
+//! FORMAT: a file with all values of a server (RDB), as `dump.rdb` and a replica's first copy have it.
+//! Lengths, strings, types and contents are as in `mod.rs`.
+//!
+//! ```text
+//! file  = "REDIS" and 4 digits, or "VALKEY" and 3: the version | part… | 255 | CRC-64 u64, or 0 for none
+//! part  = type u8 | key string | contents
+//!       | 252 expiry u64 in ms | 253 expiry u32 in s | 248 idle seconds | 249 frequency u8      about the next key
+//!       | 254 database | 250 name string | value string | 245 string: a library of functions
+//!       | 251 two lengths | 244 three lengths                                    sizes of a database, of a slot
+//!       | 247 module | items                                                     a module's own data
+//! contents of type 7 = module | items
+//! module = length: nine letters of 6 bits, and a version of 10
+//! items  = (1 length | 2 length | 3 f32 | 4 f64 | 5 string)… | 0
+//! ```
+
+use std::io::{self, Read};
+
+use super::bytes::{Reader, Writer};
+use super::checksum::{crc64_after, seal};
+use super::kinds::{MODULE_VALUE, VERSION, VERSION_7_0, VERSION_MAX, VERSION_OF_VALKEY, first_version};
+use super::write::FieldExpiry;
+use super::{read, write};
+use crate::types::{Value, ValueRef};
+
+const SLOT_SIZES: u8 = 244;
+const LIBRARY: u8 = 245;
+const MODULE_DATA: u8 = 247;
+const IDLE: u8 = 248;
+const FREQUENCY: u8 = 249;
+const FACT: u8 = 250;
+const DATABASE_SIZES: u8 = 251;
+const EXPIRY_MS: u8 = 252;
+const EXPIRY_S: u8 = 253;
+const DATABASE: u8 = 254;
+const END: u8 = 255;
+
+/// Length of a file's head, which has the version.
+pub const HEAD_BYTES: usize = 9;
+/// Bytes that are read at once, at least.
+const READ_BYTES: usize = 256 << 10;
+
+/// Whether a file that begins with these bytes is of this format.
+pub fn has_head(bytes: &[u8]) -> bool {
+    bytes.starts_with(b"REDIS") || bytes.starts_with(b"VALKEY")
+}
+
+/// Why a file cannot be read to its end.
+#[derive(Debug, thiserror::Error)]
+pub enum FileFault {
+    /// Reading has failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The head is not that of a known version.
+    #[error("it begins with {0:?}, which is no RDB file of Redis up to 8.8 or Valkey up to 9.1")]
+    Head(String),
+    /// The file ends too early.
+    #[error("it is cut short: it ends within the part that begins at byte {0}")]
+    Short(u64),
+    /// A part is damaged or unknown.
+    #[error(
+        "the part at byte {at}, of type {kind}{key}, is damaged or of a type that holdfast does not know"
+    )]
+    Part {
+        /// Where the part begins.
+        at: u64,
+        /// Its first byte.
+        kind: u8,
+        /// Names its key, if it has one.
+        key: String,
+    },
+    /// The CRC is wrong.
+    #[error("it is damaged: its checksum is wrong")]
+    Checksum,
+}
+
+/// A key of a file.
+pub struct Key {
+    /// Its database.
+    pub database: u64,
+    /// Its name.
+    pub name: Vec<u8>,
+    /// When it expires, milliseconds since 1970.
+    pub expires_at_ms: Option<u64>,
+    /// Its value.
+    pub value: Value,
+    /// The value as RESTORE takes it; empty for a string.
+    pub payload: Vec<u8>,
+}
+
+/// What a file holds.
+pub enum Item {
+    /// A key of one of Redis's own types.
+    Key(Key),
+    /// The name of a type that a module has made, and a key of it.
+    ModuleKey(String, Vec<u8>),
+    /// The name of a module that has stored data besides keys.
+    ModuleData(String),
+    /// The text of a library of functions.
+    Library(Vec<u8>),
+    /// The name and the value of something that the server says about itself.
+    Fact(Vec<u8>, Vec<u8>),
+}
+
+/// One part of a file.
+enum Part {
+    Item(Item),
+    Database(u64),
+    Expiry(u64),
+    Ignored,
+    End,
+}
+
+/// Reads a file from its beginning. It keeps one value in memory.
+pub struct FileReader<R> {
+    input: R,
+    buffer: Vec<u8>,
+    /// Bytes of the buffer, and of the file, that were read.
+    used: usize,
+    position: u64,
+    crc: u64,
+    version: u16,
+    database: u64,
+}
+
+impl<R: Read> FileReader<R> {
+    /// Reads the head.
+    ///
+    /// # Errors
+    /// When it is not that of a known version.
+    pub fn new(mut input: R) -> Result<Self, FileFault> {
+        let mut head = Vec::new();
+        input.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head)?;
+        let text = String::from_utf8_lossy(&head).into_owned();
+        let number = |name| text.strip_prefix(name).and_then(|digits: &str| digits.parse::<u16>().ok());
+        // Versions before 5 have no CRC.
+        let of_redis = number("REDIS").filter(|version| (5..=VERSION_MAX).contains(version));
+        let version = of_redis.or(number("VALKEY").filter(|version| *version == VERSION_OF_VALKEY));
+        let version = version.ok_or(FileFault::Head(text))?;
+        let (crc, position) = (crc64_after(0, &head), HEAD_BYTES as u64);
+        Ok(Self { input, buffer: Vec::new(), used: 0, position, crc, version, database: 0 })
+    }
+
+    /// The next item; `None` at the end, when the CRC was checked.
+    ///
+    /// # Errors
+    /// When the file cannot be read, or is damaged.
+    pub fn next_item(&mut self) -> Result<Option<Item>, FileFault> {
+        let mut expires_at_ms = None;
+        loop {
+            match self.next_part()? {
+                Part::Item(Item::Key(key)) => return Ok(Some(Item::Key(Key { expires_at_ms, ..key }))),
+                Part::Item(item) => return Ok(Some(item)),
+                Part::Database(number) => self.database = number,
+                Part::Expiry(at_ms) => expires_at_ms = Some(at_ms),
+                Part::Ignored => {}
+                Part::End => break,
+            }
+        }
+        loop {
+            if let Some(crc) = self.buffer[self.used..].first_chunk().map(|crc| u64::from_le_bytes(*crc)) {
+                self.used += size_of::<u64>();
+                return if crc == 0 || crc == self.crc { Ok(None) } else { Err(FileFault::Checksum) };
+            }
+            self.read_more()?;
+        }
+    }
+
+    /// What follows the end.
+    pub fn into_rest(mut self) -> impl Read {
+        self.buffer.drain(..self.used);
+        io::Cursor::new(self.buffer).chain(self.input)
+    }
+
+    /// A part does not say how long it is. So it is read again with twice the bytes until it is whole.
+    fn next_part(&mut self) -> Result<Part, FileFault> {
+        loop {
+            let bytes = &self.buffer[self.used..];
+            let mut reader = Reader::of_file(bytes);
+            if let Some(part) = self.part(bytes, &mut reader) {
+                let length = bytes.len() - reader.left();
+                self.crc = crc64_after(self.crc, &bytes[..length]);
+                self.used += length;
+                self.position += length as u64;
+                return Ok(part);
+            }
+            if !reader.is_short() {
+                let key = Reader::new(&bytes[1..]).string().filter(|_| bytes[0] < 128);
+                let key = key.map_or(String::new(), |key| format!(" (key \"{}\")", key.escape_ascii()));
+                return Err(FileFault::Part { at: self.position, kind: bytes[0], key });
+            }
+            self.read_more()?;
+        }
+    }
+
+    fn read_more(&mut self) -> Result<(), FileFault> {
+        self.buffer.drain(..std::mem::take(&mut self.used));
+        let wanted = self.buffer.len().max(READ_BYTES);
+        self.buffer.shrink_to(4 * wanted);
+        match self.input.by_ref().take(wanted as u64).read_to_end(&mut self.buffer)? {
+            0 => Err(FileFault::Short(self.position)),
+            _ => Ok(()),
+        }
+    }
+
+    /// `reader` reads `bytes`.
+    fn part(&self, bytes: &[u8], reader: &mut Reader<'_>) -> Option<Part> {
+        let ignore = |reader: &mut Reader<'_>, lengths| {
+            (0..lengths).try_for_each(|_| reader.number().map(drop)).map(|()| Part::Ignored)
+        };
+        let item = match reader.byte()? {
+            END => return Some(Part::End),
+            DATABASE => return reader.number().map(Part::Database),
+            EXPIRY_MS => return Some(Part::Expiry(i64::from_le_bytes(reader.word()?).max(1) as u64)),
+            EXPIRY_S => return Some(Part::Expiry(u64::from(u32::from_le_bytes(reader.array()?)) * 1000)),
+            FREQUENCY => return reader.byte().map(|_| Part::Ignored),
+            IDLE => return ignore(reader, 1),
+            DATABASE_SIZES => return ignore(reader, 2),
+            SLOT_SIZES => return ignore(reader, 3),
+            FACT => Item::Fact(reader.string()?.into_owned(), reader.string()?.into_owned()),
+            LIBRARY => Item::Library(reader.string()?.into_owned()),
+            MODULE_DATA => Item::ModuleData(skip_module(reader)?),
+            MODULE_VALUE => {
+                let name = reader.string()?.into_owned();
+                Item::ModuleKey(skip_module(reader)?, name)
+            }
+            128.. => return None,
+            kind => {
+                let name = reader.string()?.into_owned();
+                let start = bytes.len() - reader.left();
+                let value = read::contents(kind, reader, self.version == VERSION_OF_VALKEY)?;
+                let payload = match matches!(value.as_ref(), ValueRef::String(_)) {
+                    true => Vec::new(),
+                    false => {
+                        seal([&[kind], &bytes[start..bytes.len() - reader.left()]].concat(), self.version)
+                    }
+                };
+                Item::Key(Key { database: self.database, name, expires_at_ms: None, value, payload })
+            }
+        };
+        Some(Part::Item(item))
+    }
+}
+
+/// Passes over a module's data, and returns the name that they have.
+fn skip_module(reader: &mut Reader<'_>) -> Option<String> {
+    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    let id = reader.number()?;
+    loop {
+        match reader.number()? {
+            0 => break,
+            1 | 2 => drop(reader.number()?),
+            3 => drop(reader.take(4)?),
+            4 => drop(reader.take(8)?),
+            5 => drop(reader.string()?),
+            _ => return None,
+        }
+    }
+    Some((0..9).map(|index| char::from(LETTERS[(id >> (58 - 6 * index)) as usize & 63])).collect())
+}
+
+/// The libraries in the payload of Redis's FUNCTION DUMP; `None` when it is not one.
+pub fn libraries_of_dump(payload: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let (contents, _version_and_crc) = payload.split_last_chunk::<10>()?;
+    let (mut reader, mut libraries) = (Reader::new(contents), Vec::new());
+    while !reader.is_at_end() {
+        (reader.byte()? == LIBRARY).then_some(())?;
+        libraries.push(reader.string()?.into_owned());
+    }
+    Some(libraries)
+}
+
+/// Writes the parts of a file. Its head is known only after them: it has the oldest version that can express
+/// them all.
+pub struct PartWriter {
+    out: Writer,
+    form: FieldExpiry,
+    version: u16,
+    database: Option<u8>,
+}
+
+impl PartWriter {
+    /// Writes fields that expire in this form.
+    pub fn new(form: FieldExpiry) -> Self {
+        Self { out: Writer::default(), form, version: VERSION, database: None }
+    }
+
+    /// The bytes that were written. The caller takes them away.
+    pub fn bytes(&mut self) -> &mut Vec<u8> {
+        &mut self.out.0
+    }
+
+    /// Adds a key, also one that has expired.
+    pub fn key(&mut self, database: u8, name: &[u8], value: ValueRef<'_>, expires_at_ms: Option<u64>) {
+        let Some(written) = write::value(value, 0, self.form) else { return };
+        if self.database.replace(database) != Some(database) {
+            self.out.0.push(DATABASE);
+            self.out.number(database.into());
+        }
+        if let Some(at_ms) = expires_at_ms {
+            self.out.0.push(EXPIRY_MS);
+            self.out.word(at_ms);
+        }
+        self.version = self.version.max(first_version(written[0]));
+        self.out.0.push(written[0]);
+        self.out.string(name);
+        self.out.0.extend_from_slice(&written[1..]);
+    }
+
+    /// Adds a library of functions.
+    pub fn library(&mut self, code: &[u8]) {
+        self.version = self.version.max(VERSION_7_0);
+        self.out.0.push(LIBRARY);
+        self.out.string(code);
+    }
+
+    /// Adds the last part, and returns the head.
+    pub fn finish(&mut self) -> Vec<u8> {
+        self.out.0.push(END);
+        match self.version {
+            VERSION_OF_VALKEY => format!("VALKEY{VERSION_OF_VALKEY:03}").into_bytes(),
+            version => format!("REDIS{version:04}").into_bytes(),
+        }
+    }
+}
+
+/// The CRC with which a file ends.
+#[derive(Default)]
+pub struct Checksum(u64);
+
+impl Checksum {
+    /// Takes the file's next bytes into account.
+    pub fn add(&mut self, bytes: &[u8]) {
+        self.0 = crc64_after(self.0, bytes);
+    }
+
+    /// The file's last bytes.
+    pub fn bytes(&self) -> [u8; 8] {
+        self.0.to_le_bytes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{Hash, digest};
+
+    fn items(file: &[u8]) -> Result<Vec<Item>, FileFault> {
+        let mut reader = FileReader::new(file)?;
+        std::iter::from_fn(|| reader.next_item().transpose()).collect()
+    }
+
+    fn file_of(mut parts: PartWriter) -> Vec<u8> {
+        let mut file = [parts.finish(), parts.out.0].concat();
+        let mut crc = Checksum::default();
+        crc.add(&file);
+        file.extend(crc.bytes());
+        file
+    }
+
+    #[test]
+    fn files_are_read_as_they_were_written_and_have_the_oldest_version_that_will_do() {
+        let mut hash = Hash::default();
+        hash.set(b"f", &vec![7; 3 * READ_BYTES]);
+        hash.set_expiry(b"f", Some(5));
+        let hash = ValueRef::Hash(&hash);
+        for (form, head) in [
+            (FieldExpiry::AsRedis, "REDIS0012"),
+            (FieldExpiry::AsValkey, "VALKEY080"),
+            (FieldExpiry::LeftOut, "REDIS0010"),
+        ] {
+            let mut parts = PartWriter::new(form);
+            parts.library(b"code");
+            parts.key(3, b"k", hash, Some(9));
+            let file = file_of(parts);
+            assert!(file.starts_with(head.as_bytes()));
+            let Ok([Item::Library(code), Item::Key(key)]) = <[Item; 2]>::try_from(items(&file).unwrap())
+            else {
+                panic!("other items");
+            };
+            assert_eq!(
+                (&code[..], key.database, &key.name[..], key.expires_at_ms),
+                (&b"code"[..], 3, &b"k"[..], Some(9))
+            );
+            let restored = digest::of_value(super::super::read(&key.payload).unwrap().as_ref());
+            assert_eq!(restored == digest::of_value(hash), form != FieldExpiry::LeftOut);
+        }
+    }
+
+    #[test]
+    fn a_file_that_is_cut_short_or_has_a_wrong_bit_is_refused() {
+        let mut parts = PartWriter::new(FieldExpiry::AsRedis);
+        parts.key(0, b"key", Value::string(b"value").as_ref(), Some(9));
+        let file = file_of(parts);
+        assert!(file.starts_with(b"REDIS0009") && items(&file).is_ok());
+        for at in 0..file.len() {
+            let mut damaged = file.clone();
+            damaged[at] ^= 1;
+            assert!(items(&file[..at]).is_err() && items(&damaged).is_err(), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn a_key_of_a_module_is_named_and_passed_over() {
+        // As RedisJSON writes `{}`.
+        let value = b"\x07\x01j\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x00";
+        let file = [b"REDIS0011", &value[..], &[END], &[0; 8]].concat();
+        assert!(
+            matches!(&items(&file).unwrap()[..], [Item::ModuleKey(kind, key)] if kind == "ReJSON-RL" && key == b"j")
+        );
+    }
+}

@@ -1,0 +1,176 @@
+//! All data as of one moment, read while commands go on; and a file to keep them in until they are sent.
+
+use std::io;
+
+use holdfast_ids::{DatabaseId, SlotId};
+
+use super::state::Store;
+use crate::apply::ApplyError;
+use crate::log::{AppendError, ReplyPoint};
+use crate::platform::files;
+use crate::slot_copy::CopyNumber;
+use crate::slot_images::COPY_STEP_BYTES;
+use crate::slots::{Scratch, Slot};
+use crate::types::ValueRef;
+
+/// Why there is no snapshot now.
+#[derive(Debug, thiserror::Error)]
+pub enum SnapshotError {
+    /// This replica does not have all that its log has.
+    #[error("this node is catching up with its master")]
+    Incomplete,
+    /// The same keys may be in two shards.
+    #[error("slots are moving")]
+    Moving,
+    /// A slot was emptied, so what it held is gone.
+    #[error("the data were flushed or replaced meanwhile")]
+    Replaced,
+    /// Memory may have changes that the log has not.
+    #[error(transparent)]
+    Log(#[from] AppendError),
+    /// A part of a value cannot be read. That is a bug.
+    #[error(transparent)]
+    Value(#[from] ApplyError),
+    /// The temporary file cannot be written.
+    #[error("a temporary file in the node's directory: {0}")]
+    File(#[from] io::Error),
+}
+
+/// The data as of one moment. What commands change before it was read is kept in memory until then.
+pub struct Snapshot<'s> {
+    store: &'s Store,
+    /// The slots that were not read to their end.
+    copies: Vec<(SlotId, CopyNumber)>,
+    /// The data are those of the log up to here. They must not be shown before that is safe.
+    pub point: ReplyPoint,
+}
+
+impl Store {
+    /// Begins a snapshot as of now. Locks all slots for a moment, so call it on a thread that may wait.
+    ///
+    /// # Errors
+    /// When the data are not settled.
+    pub fn snapshot(&self) -> Result<Snapshot<'_>, SnapshotError> {
+        let (all, mut scratch): (Vec<SlotId>, _) = (SlotId::all().collect(), Scratch::default());
+        // A long command is waited for first, because a replica's log stands still during the second wait.
+        drop(self.lock(&all, 0, &mut scratch));
+        let received = self.receiving.lock();
+        let mut held = self.lock(&all, 0, &mut scratch);
+        if !self.is_complete() || !received.waiting.is_empty() {
+            return Err(SnapshotError::Incomplete);
+        }
+        if held.has_moving() {
+            return Err(SnapshotError::Moving);
+        }
+        let point = ReplyPoint { lsn: self.log.end().lsn, era: held.era() };
+        let snapshot = Snapshot { store: self, copies: held.begin_copies(), point };
+        drop((held, received));
+        self.log.write_up_to(point.lsn)?;
+        self.check_log()?;
+        Ok(snapshot)
+    }
+
+    /// An empty file on the log's disk. It has no name, so it is gone when it is dropped or the process ends.
+    /// One thread at a time may call this.
+    ///
+    /// # Errors
+    /// When the operating system reports an error.
+    pub fn temporary_file(&self) -> io::Result<TemporaryFile> {
+        let path = self.directory.root().join("temporary");
+        if files::exists(&path)? {
+            files::remove_file(&path)?;
+        }
+        let file = files::create_new_private(&path)?;
+        files::remove_file(&path)?;
+        Ok(TemporaryFile { file, length: 0 })
+    }
+}
+
+impl Snapshot<'_> {
+    /// Calls `each` with the database, the name, the value and the expiry time of every key, also of those
+    /// that have expired. No slot is locked during a call.
+    ///
+    /// # Errors
+    /// The first of `each`, or when a slot was emptied before it was read.
+    pub fn read<E: From<SnapshotError>>(
+        mut self,
+        mut each: impl FnMut(DatabaseId, &[u8], ValueRef<'_>, Option<u64>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        // Large values come in parts, between other ones. They are put together here.
+        let (mut gathered, mut parts) = (Slot::default(), Vec::new());
+        while let Some(&(id, copy)) = self.copies.last() {
+            let stepped = self.store.slots.with_fairly(id, |slot| {
+                slot.copy_more(copy, COPY_STEP_BYTES, &mut |database, key, expiry_ms, value, is_more| {
+                    parts.push((database, key.to_vec(), value.to_vec(), expiry_ms, is_more));
+                })
+            });
+            let stepped = stepped.ok_or(SnapshotError::Replaced)?;
+            for (database, key, value, expiry_ms, is_more) in parts.drain(..) {
+                gathered
+                    .load_entry(database, &key, &value, expiry_ms, is_more)
+                    .map_err(SnapshotError::from)?;
+            }
+            if !stepped.has_open_values {
+                let mut done = Ok(());
+                for (database, keys) in std::mem::take(&mut gathered).databases() {
+                    keys.for_each(|key, value, expiry_ms| {
+                        if done.is_ok() {
+                            done = each(database, key, value, expiry_ms);
+                        }
+                    });
+                }
+                done?;
+            }
+            if stepped.is_done {
+                self.copies.pop();
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Snapshot<'_> {
+    fn drop(&mut self) {
+        for &(id, copy) in &self.copies {
+            self.store.slots.with(id, |slot| slot.end_copy(copy));
+        }
+    }
+}
+
+/// See [`Store::temporary_file`].
+pub struct TemporaryFile {
+    file: files::File,
+    length: u64,
+}
+
+impl TemporaryFile {
+    /// Its length in bytes.
+    pub fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// Appends bytes.
+    ///
+    /// # Errors
+    /// `StorageFull` when they would take space that the store's log and next checkpoint need.
+    pub fn append(&mut self, store: &Store, bytes: &[u8]) -> io::Result<()> {
+        let (free, needed) = store.disk_space()?;
+        if free < needed + bytes.len() as u64 {
+            let text = format!("{free} bytes are free, and the log and the next checkpoint need {needed}");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+        }
+        self.file.write_all_at(bytes, self.length)?;
+        self.length += bytes.len() as u64;
+        Ok(())
+    }
+
+    /// Up to `most` bytes from `offset` on.
+    ///
+    /// # Errors
+    /// When the operating system reports an error.
+    pub fn read(&self, offset: u64, most: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; self.length.saturating_sub(offset).min(most as u64) as usize];
+        self.file.read_exact_at(&mut bytes, offset)?;
+        Ok(bytes)
+    }
+}

@@ -1,0 +1,215 @@
+//! `holdfast import --follow` from real servers, while they are written to and things fail.
+
+use holdfast_tests::cluster::{ClusterUnderTest, redis_cli, text_of, wait_for};
+use holdfast_tests::long_run::is_long_run;
+use holdfast_tests::process::Node;
+
+use crate::contents::assert_same;
+use crate::support::{
+    Import, LONG_PAUSE, PATIENCE, SOURCE_OPTIONS, Writer, all_peers, call, details, directory, import,
+    lone_node, masters, play, server, target_cluster, wait_for_answer,
+};
+
+/// A cluster cannot sort by the keys of other slots.
+const NOT_FOR_CLUSTERS: &[&str] = &["sort* by * store ", "sort* get * store "];
+
+fn url(node: &Node) -> String {
+    format!("redis://{}", node.address())
+}
+
+/// The list has each number once, and at least those that were acknowledged.
+fn assert_numbered(masters: &[&Node], acknowledged: u64) {
+    let lists = masters.iter().map(|master| call(master, "LRANGE list 0 -1"));
+    let list = lists.into_iter().find(|list| !list.starts_with("MOVED")).unwrap();
+    let numbers: Vec<u64> = list.split(' ').map(|number| number.parse().unwrap()).collect();
+    assert!(numbers.iter().copied().eq(1..=numbers.len() as u64) && numbers.len() as u64 >= acknowledged);
+}
+
+#[test]
+fn random_commands_of_each_server_arrive_in_a_cluster() {
+    let cluster = target_cluster("random");
+    let seeds = if is_long_run() { 60 } else { 15 };
+    for peer in all_peers() {
+        let source = server(&peer, "random", &[]);
+        (100..105).for_each(|seed| play(&source, &peer, seed, &["flush"]));
+        let mut running = Import::start(&url(&source), &cluster.nodes[4], &LONG_PAUSE);
+        running.wait_for("ready:");
+        for seed in 0..seeds {
+            play(&source, &peer, seed, NOT_FOR_CLUSTERS);
+            assert_same(
+                &format!("{peer}, seed {seed}: {}", running.screen()),
+                &[&source],
+                &masters(&cluster),
+                details(&peer),
+            );
+        }
+        let screen = running.switch(&cluster.nodes[0]);
+        assert!(screen.contains("on both sides") && !screen.contains("begins again"), "{screen}");
+        assert!(call(&source, "SET k v").starts_with("NOREPLICAS"));
+        for master in masters(&cluster) {
+            assert_eq!([call(master, "FLUSHALL"), call(master, "FUNCTION FLUSH")], ["OK", "OK"]);
+        }
+    }
+    cluster.assert_no_errors_logged();
+}
+
+#[test]
+fn nothing_is_lost_or_doubled_when_the_import_the_link_a_master_and_the_source_fail() {
+    let Some(peer) = all_peers().pop() else { return };
+    let (mut cluster, mut source) =
+        (target_cluster("failures"), server(&peer, "failures", &["--appendonly", "yes"]));
+    call(&source, "DEBUG POPULATE 3000");
+    call(&source, "BGREWRITEAOF");
+    let (writer, from) = (Writer::start(&[source.port], false), url(&source));
+    let start =
+        |cluster: &ClusterUnderTest| Import::start(&from, &cluster.nodes[cluster.running()[0]], &LONG_PAUSE);
+    // Killed during the copy, and at any later moment.
+    for round in 0..8 {
+        let running = start(&cluster);
+        std::thread::sleep(std::time::Duration::from_millis(30 << (round % 5)));
+        drop(running);
+    }
+    start(&cluster).wait_for("ready:");
+    writer.wait_for_more();
+    let mut running = start(&cluster);
+    running.wait_for("ready:");
+    let refusal = cluster.ask(0, &["SET", &cluster.key_served_by(0, "k"), "v"]).flat();
+    assert_eq!(refusal, format!("READONLY this node is being filled from {}", source.address()));
+    for (master, replica) in cluster.shards(0) {
+        call(&source, "CLIENT KILL TYPE replica");
+        cluster.wait_caught_up(master, replica);
+        cluster.kill9(master);
+        cluster.wait_until_promoted(replica);
+        writer.wait_for_more();
+        cluster.restart(master);
+        cluster.wait_until_whole();
+    }
+    assert!(!running.screen().contains("begins again"), "{}", running.screen());
+    source.kill();
+    source.start();
+    running.wait_for("the copy begins again");
+    writer.wait_for_more();
+    running.switch(&cluster.nodes[0]);
+    assert_numbered(&masters(&cluster), writer.stop());
+    assert!(assert_same("all keys", &[&source], &masters(&cluster), details(&peer)) > 5);
+    source.kill();
+    source.start();
+    assert!(call(&source, "SET k v").starts_with("NOREPLICAS"), "the fence outlasts a restart");
+}
+
+#[test]
+fn a_cluster_is_followed_through_a_failover_and_a_moving_slot() {
+    let Some(peer) = all_peers().pop() else { return };
+    let mut source =
+        ClusterUnderTest::formed_of(&peer, directory("from-cluster", "source"), SOURCE_OPTIONS, None);
+    let (target, writer) = (lone_node("from-cluster"), Writer::start(&source.ports(), true));
+    let mut running = Import::start(&url(&source.nodes[5]), &target, &LONG_PAUSE);
+    running.wait_for("ready:");
+    let (master, replica) = source.shards(0)[1];
+    wait_for_answer(&source.nodes[replica], "INFO replication", "master_link_status:up");
+    source.kill9(master);
+    source.wait_until_promoted(replica);
+    source.restart(master);
+    source.wait_until_whole();
+    writer.wait_for_more();
+    let (from, to) = (source.id(source.master_of_slot(0, 0)), source.id(replica));
+    let address = source.nodes[replica].address().to_string();
+    let options = ["--cluster-from", &from, "--cluster-to", &to, "--cluster-slots", "2", "--cluster-yes"];
+    wait_for("the reshard", PATIENCE, || {
+        let output = redis_cli(&[&["--cluster", "reshard", &address], &options[..]].concat());
+        (!output.status.success()).then(|| text_of(&output))
+    });
+    running.wait_for("the copy begins again: slots");
+    running.switch(&target);
+    writer.stop();
+    assert_eq!(assert_same("all keys", &masters(&source), &[&target], details(&peer)), 27);
+    assert!(
+        source.nodes.iter().all(|node| call(node, "CONFIG GET min-replicas-to-write").ends_with("100000"))
+    );
+}
+
+#[test]
+fn a_switch_that_finds_a_difference_or_takes_too_long_is_undone_and_cancel_opens_both_sides() {
+    let Some(peer) = all_peers().pop() else { return };
+    let (source, target) = (server(&peer, "undone", &[]), lone_node("undone"));
+    call(&source, "DEBUG POPULATE 5000");
+    let refusal = |expected: &[&str]| {
+        wait_for(expected[0], PATIENCE, || {
+            let output = import(&target, &["--switch"]);
+            assert!(!output.status.success());
+            Some(text_of(&output)).filter(|text| !expected.iter().any(|part| text.contains(part)))
+        });
+        assert!(call(&source, "SET written v") == "OK" && call(&target, "SET k v").starts_with("READONLY"));
+    };
+    let mut hasty = Import::start(&url(&source), &target, &["--max-pause", "1ms"]);
+    hasty.wait_for("ready:");
+    refusal(&["--max-pause"]);
+    let mut running = Import::start(&url(&source), &target, &LONG_PAUSE);
+    running.wait_for("ready:");
+    assert!(hasty.end(false).to_lowercase().contains("another holdfast import has taken over"));
+    // DEBUG POPULATE is not passed on to replicas.
+    call(&source, "DEBUG POPULATE 1 unseen");
+    refusal(&["keys at the source", "differs"]);
+    assert!(import(&target, &["--cancel"]).status.success());
+    assert!(running.end(false).contains("cancelled"));
+    assert_eq!(
+        [call(&target, "DBSIZE"), call(&target, "SET k v"), call(&source, "SET k v")],
+        ["0", "OK", "OK"]
+    );
+    assert!(text_of(&import(&target, &["--follow", "--from", &url(&source)])).contains("not empty"));
+}
+
+#[test]
+fn source_and_target_never_both_take_writes_whenever_the_import_is_killed() {
+    let Some(peer) = all_peers().pop() else { return };
+    let (source, target) = (server(&peer, "switches", &[]), lone_node("switches"));
+    let (from, mut rng) = (url(&source), fastrand::Rng::with_seed(1));
+    for round in 0..if is_long_run() { 40 } else { 6 } {
+        let writer = Writer::start(&[source.port], false);
+        let options = ["--switch", "--max-pause", "2s"];
+        let running = Import::start(&from, &target, &options);
+        // The fence is noted just before the pause.
+        let mut asking = target.client();
+        wait_for("the switch to begin", PATIENCE, || {
+            let is_noted = |_| {
+                let state = asking.call(&["HF.FILL", "STATE"]).flat();
+                state.contains(" 0 10;")
+                    && (state.contains("filling") || asking.call(&["DBSIZE"]).integer() > 0)
+            };
+            (!(0..2000).any(is_noted)).then(|| running.screen())
+        });
+        std::thread::sleep(std::time::Duration::from_micros(rng.u64(..20_000)));
+        drop(running);
+        let is_open = call(&target, "DEL nothing") == "0";
+        assert!(
+            !is_open || call(&source, "CONFIG GET min-replicas-to-write").ends_with("100000"),
+            "round {round}"
+        );
+        if round % 3 == 2 && !is_open && import(&target, &["--cancel"]).status.success() {
+            writer.wait_for_more();
+        }
+        Import::start(&from, &target, &[&["--switch"], &LONG_PAUSE[..]].concat()).end(true);
+        assert_numbered(&[&target], writer.stop());
+        assert!(call(&source, "SET k v").starts_with("NOREPLICAS"));
+        assert_same("all keys", &[&source], &[&target], details(&peer));
+        assert_eq!(call(&source, "CONFIG SET min-replicas-to-write 0"), "OK");
+        assert_eq!([call(&source, "FLUSHALL"), call(&target, "FLUSHALL")], ["OK", "OK"]);
+    }
+}
+
+#[test]
+fn keys_that_have_expired_by_the_targets_clock_live_as_long_as_at_the_source() {
+    let Some(peer) = all_peers().pop() else { return };
+    let (source, target) = (server(&peer, "late", &[]), lone_node("late"));
+    let mut running = Import::start(&url(&source), &target, &LONG_PAUSE);
+    running.wait_for("ready:");
+    // The target gets the changes two seconds late, as if its clock were so far ahead.
+    call(&target, "CLIENT PAUSE 2000 WRITE");
+    let script = "redis.call('SET', 'n', 7, 'PX', 500) redis.call('INCR', 'n') redis.call('PERSIST', 'n') \
+        redis.call('XADD', 's', '*', 'f', 1) redis.call('PEXPIRE', 's', 500) redis.call('XADD', 's', '*', 'f', 2) \
+        redis.call('PEXPIRE', 's', 900000) redis.call('SET', 'gone', 1, 'PX', 500)";
+    source.client().call(&["EVAL", script, "0"]);
+    wait_for_answer(&source, "EXISTS gone", "0");
+    running.switch(&target);
+    assert_eq!(assert_same("all keys", &[&source], &[&target], details(&peer)), 2);
+}

@@ -1,0 +1,171 @@
+//! Real servers follow holdfast with REPLICAOF, and load what `redis-cli --rdb` has fetched.
+
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+use holdfast_tests::cluster::{redis_cli, text_of};
+use holdfast_tests::long_run::is_long_run;
+use holdfast_tests::peers::Family;
+use holdfast_tests::process::Node;
+
+use crate::contents::{Details, assert_same};
+use crate::support::{
+    Writer, all_peers, call, details, import, lone_node, masters, play, server, target_cluster,
+    wait_for_answer,
+};
+
+fn follow(follower: &Node, node: &Node) {
+    call(follower, &format!("REPLICAOF 127.0.0.1 {}", node.port));
+    wait_for_answer(follower, "INFO replication", "master_link_status:up");
+}
+
+fn files_sent(node: &Node) -> usize {
+    node.log().matches("all data are sent as a file").count()
+}
+
+#[test]
+fn each_server_follows_random_commands_with_one_file() {
+    for peer in all_peers() {
+        let (node, follower) = (lone_node("followed"), server(&peer, "followed", &[]));
+        let details = Details { counters: true, ..details(&peer) };
+        (100..108).for_each(|seed| play(&node, &peer, seed, &["flush"]));
+        follow(&follower, &node);
+        for seed in 0..if is_long_run() { 80 } else { 20 } {
+            play(&node, &peer, seed, &["flush", "swapdb"]);
+            assert_same(&format!("{peer}, seed {seed}"), &[&node], &[&follower], details);
+            if seed % 8 == 7 {
+                call(&follower, "CLIENT KILL TYPE master");
+            }
+        }
+        assert!(!follower.log().contains("CRITICAL"), "{}", follower.log());
+        assert_eq!(files_sent(&node), 1, "{}", node.log());
+        wait_for_answer(
+            &node,
+            "INFO replication",
+            &format!("follower0:ip=127.0.0.1,port={},state=online", follower.port),
+        );
+        assert_eq!(call(&node, "WAIT 1 1"), "0");
+        // A field that expires must not cost a server that does not know of that the rest of the transaction.
+        let script = "redis.call('FLUSHALL') redis.call('HSET', 'h', 'f', 1)";
+        node.client().call(&["EVAL", script, "0"]);
+        assert_same("a flush", &[&node], &[&follower], details);
+        node.client().call(&[
+            "EVAL",
+            "redis.call('HEXPIRE', 'h', 900, 'FIELDS', 1, 'f') redis.call('SET', 'k', 1)",
+            "0",
+        ]);
+        assert_same("a field that expires", &[&node], &[&follower], details);
+    }
+}
+
+#[test]
+fn followers_of_a_shard_go_on_after_failovers_without_a_new_file() {
+    let (mut cluster, peers) = (target_cluster("failovers"), all_peers());
+    let writer = Writer::start(&cluster.ports(), true);
+    let shards = cluster.shards(0);
+    let followers: Vec<Node> = (0..3)
+        .filter_map(|shard| Some(server(peers.iter().cycle().nth(shard)?, &format!("shard{shard}"), &[])))
+        .collect();
+    followers
+        .iter()
+        .zip(&shards)
+        .for_each(|(follower, (master, _))| follow(follower, &cluster.nodes[*master]));
+    for (index, (follower, &(master, replica))) in followers.iter().zip(&shards).enumerate() {
+        writer.wait_for_more();
+        cluster.wait_caught_up(master, replica);
+        cluster.kill9(master);
+        cluster.wait_until_promoted(replica);
+        // The first keeps its address, at which a replica is now. The others are sent to the new master.
+        if index > 0 {
+            follow(follower, &cluster.nodes[replica]);
+        }
+        cluster.restart(master);
+        cluster.wait_until_whole();
+    }
+    writer.wait_for_more();
+    writer.stop();
+    let Some(peer) = peers.first() else { return };
+    let followers: Vec<&Node> = followers.iter().collect();
+    assert_eq!(assert_same("all shards", &masters(&cluster), &followers, details(peer)), 27);
+    assert_eq!(cluster.nodes.iter().map(files_sent).sum::<usize>(), 3, "{}", cluster.logs());
+
+    // A key that has moved is at one follower only.
+    let (from, to) =
+        (cluster.master_of_slot(0, holdfast_tests::cluster::slot_of("{0}")), cluster.master_of_slot(0, 0));
+    let slot = holdfast_tests::cluster::slot_of("{0}").to_string();
+    assert!(
+        cluster
+            .ask(from, &["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &slot, &slot, "NODE", &cluster.id(to)])
+            .is_ok()
+    );
+    wait_for_answer(
+        &cluster.nodes[to],
+        "EXISTS list{0} list{0} list{0} list{0} list{0} list{0} list{0}",
+        "7",
+    );
+    holdfast_tests::cluster::wait_for("one holder", crate::support::PATIENCE, || {
+        let holders: Vec<String> =
+            followers.iter().map(|follower| call(follower, "EXISTS list{0}")).collect();
+        (holders != ["1", "0", "0"]).then(|| format!("{holders:?}"))
+    });
+}
+
+#[test]
+fn a_follower_that_has_more_than_the_new_master_gets_a_new_file() {
+    let Some(peer) = all_peers().pop() else { return };
+    let (old, new, follower) = (lone_node("ahead"), lone_node("behind"), server(&peer, "ahead", &[]));
+    call(&old, "SET k 0");
+    follow(&new, &old);
+    follow(&follower, &old);
+    call(&old, "SET k 1");
+    wait_for_answer(&new, "GET k", "1");
+    assert_eq!(call(&new, "REPLICAOF NO ONE"), "OK");
+    // The same number of bytes in both streams.
+    assert_eq!([call(&old, "SET a 1"), call(&new, "SET b 1"), call(&new, "SET c 1")], ["OK"; 3]);
+    wait_for_answer(&follower, "GET a", "1");
+    follow(&follower, &new);
+    assert_eq!(assert_same("the new master's keys", &[&new], &[&follower], details(&peer)), 3);
+}
+
+#[test]
+fn a_file_is_of_one_moment_and_is_read_by_the_servers_and_by_holdfast() {
+    for peer in all_peers() {
+        let (node, mut reader) = (lone_node("rdb"), server(&peer, "rdb", &[]));
+        (0..8).for_each(|seed| play(&node, &peer, seed, &["flush"]));
+        let fill = "for i = 1, 20000 do redis.call('RPUSH', 'left', i) redis.call('SET', 'filler' .. i % 500, i) end";
+        node.client().call(&["EVAL", fill, "0"]);
+        call(
+            &node,
+            &format!(
+                "CONFIG SET rdb-format {}",
+                if peer.family == Family::Valkey { "valkey" } else { "redis" }
+            ),
+        );
+        let path = reader.directory().join("dump.rdb").display().to_string();
+        let mut fetch_and_load = || {
+            reader.kill();
+            let output = redis_cli(&["-p", &node.port.to_string(), "--rdb", &path]);
+            assert!(output.status.success(), "{}", text_of(&output));
+            reader.start();
+            ["LLEN left", "LLEN right"].map(|command| call(&reader, command).parse::<u64>().unwrap())
+        };
+        let is_done = AtomicBool::new(false);
+        let lengths = std::thread::scope(|scope| {
+            let (mut client, is_done) = (node.client(), &is_done);
+            scope.spawn(move || {
+                (0..19_000)
+                    .take_while(|_| !is_done.load(SeqCst))
+                    .for_each(|_| drop(client.call(&["RPOPLPUSH", "left", "right"])))
+            });
+            let lengths = [fetch_and_load(), fetch_and_load(), fetch_and_load()];
+            is_done.store(true, SeqCst);
+            lengths
+        });
+        assert!(lengths.iter().all(|[left, right]| left + right == 20_000), "{lengths:?}");
+        fetch_and_load();
+        let again = lone_node("rdb-again");
+        assert!(import(&again, &["--from", &path]).status.success());
+        for other in [&reader, &again] {
+            assert_same(&peer.to_string(), &[&node], &[other], Details { counters: true, ..details(&peer) });
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! FORMAT: collects one lane's commands for each master of the target, and knows which of them a master has
+//! applied already. A lane is one input: a shard of the source, or a file.
+//!
+//! ```text
+//! position = "copy " name                            within a file; the lane cannot be continued
+//!          | id " " offset " " step " " database     within the stream with this id
+//! ```
+//!
+//! An item is a command of the stream, or a transaction. It becomes a fixed series of steps, each for one
+//! master. A master at a position has applied its steps of all items before `offset`, and those before `step`
+//! of the item there. `database` is the one that is selected before this item.
+
+use std::sync::Arc;
+
+use anyhow::{Result, ensure};
+use redis::Value;
+
+use super::target::{Master, StartOver, Target, unique};
+
+/// A batch is sent when it has this many bytes.
+const BATCH_BYTES: usize = 128 << 10;
+
+/// A position within a stream.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Position {
+    pub id: String,
+    pub offset: u64,
+    pub step: u64,
+    pub database: u64,
+}
+
+impl Position {
+    /// `None` for a position within a file.
+    pub fn parse(text: &str) -> Option<Self> {
+        let [id, offset, step, database] = text.split(' ').collect::<Vec<_>>()[..] else { return None };
+        Some(Self {
+            id: id.to_owned(),
+            offset: offset.parse().ok()?,
+            step: step.parse().ok()?,
+            database: database.parse().ok()?,
+        })
+    }
+
+    fn text(&self) -> String {
+        format!("{} {} {} {}", self.id, self.offset, self.step, self.database)
+    }
+
+    /// Positions of one stream are in this order.
+    pub fn order(&self) -> (u64, u64) {
+        (self.offset, self.step)
+    }
+}
+
+/// What goes to one master.
+struct Outlet {
+    master: Master,
+    /// Its position after all that was sent.
+    at: String,
+    /// Steps before this one were applied by an earlier process.
+    done: (u64, u64),
+    /// The arguments of the next batch as RESP, their number, and the database after them.
+    bytes: Vec<u8>,
+    count: usize,
+    database: u64,
+}
+
+impl Outlet {
+    fn word(&mut self, word: &[u8]) {
+        for part in [b"$", itoa::Buffer::new().format(word.len()).as_bytes(), b"\r\n", word, b"\r\n"] {
+            self.bytes.extend_from_slice(part);
+        }
+        self.count += 1;
+    }
+
+    fn command(&mut self, words: &[&[u8]]) {
+        self.word(itoa::Buffer::new().format(words.len()).as_bytes());
+        words.iter().for_each(|word| self.word(word));
+    }
+}
+
+/// One lane's batches.
+pub(super) struct Batches {
+    pub target: Arc<Target>,
+    lane: String,
+    outlets: Vec<Outlet>,
+    /// That of the next step; `None` within a file.
+    pub position: Option<Position>,
+    /// The database of the next command.
+    pub database: u64,
+}
+
+impl Batches {
+    /// For a lane that is at these positions at the masters.
+    pub fn new(target: &Arc<Target>, lane: usize, positions: &[String]) -> Self {
+        let outlet = |(index, master)| {
+            let at: String = positions.get(index).cloned().unwrap_or_default();
+            let done = Position::parse(&at).map_or((0, 0), |position| position.order());
+            Outlet { master, at, done, bytes: Vec::new(), count: 0, database: 0 }
+        };
+        let outlets = target.masters().into_iter().enumerate().map(outlet).collect();
+        Self { target: target.clone(), lane: lane.to_string(), outlets, position: None, database: 0 }
+    }
+
+    /// The number of masters.
+    pub fn masters(&self) -> usize {
+        self.outlets.len()
+    }
+
+    /// Whether this master has not applied the next step.
+    pub fn is_due(&self, master: usize) -> bool {
+        self.position.as_ref().is_none_or(|position| position.order() >= self.outlets[master].done)
+    }
+
+    /// Adds a command to the present step, which must be due.
+    pub fn add(&mut self, master: usize, words: &[&[u8]]) {
+        let outlet = &mut self.outlets[master];
+        if std::mem::replace(&mut outlet.database, self.database) != self.database {
+            outlet.command(&[b"SELECT", self.database.to_string().as_bytes()]);
+        }
+        outlet.command(words);
+    }
+
+    /// Ends the present step.
+    pub fn next_step(&mut self) {
+        self.position.iter_mut().for_each(|position| position.step += 1);
+    }
+
+    /// A step of one command.
+    pub fn step(&mut self, master: usize, words: &[&[u8]]) {
+        if self.is_due(master) {
+            self.add(master, words);
+        }
+        self.next_step();
+    }
+
+    /// Ends an item of this many bytes. Only now a full batch is sent, so a transaction is in one.
+    pub fn next_item(&mut self, length: u64) -> Result<()> {
+        if let Some(position) = &mut self.position {
+            (position.offset, position.step, position.database) =
+                (position.offset + length, 0, self.database);
+        }
+        for master in 0..self.masters() {
+            if self.outlets[master].bytes.len() >= BATCH_BYTES {
+                self.send(master)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a master what was collected for it, and its new position.
+    pub fn send(&mut self, master: usize) -> Result<()> {
+        let to = self.position.as_ref().map_or_else(|| format!("copy {}", unique()), Position::text);
+        let is_due = self.is_due(master);
+        let outlet = &mut self.outlets[master];
+        if !is_due || outlet.count == 0 && outlet.at == to {
+            return Ok(());
+        }
+        let (commands, from) =
+            (std::mem::take(&mut outlet.bytes), std::mem::replace(&mut outlet.at, to.clone()));
+        ["HF.FILL", "APPLY", &self.target.run, &self.lane, &from, &to]
+            .iter()
+            .for_each(|word| outlet.word(word.as_bytes()));
+        let request = [format!("*{}\r\n", outlet.count).as_bytes(), &outlet.bytes, &commands].concat();
+        (outlet.bytes, outlet.count, outlet.database) =
+            (Vec::with_capacity(commands.len().min(2 * BATCH_BYTES)), 0, 0);
+        outlet.master.send(request)
+    }
+
+    /// Waits until the master has applied all steps so far.
+    pub fn settle(&mut self, master: usize) -> Result<()> {
+        self.send(master)?;
+        self.outlets[master].master.answer().map(drop)
+    }
+
+    /// Waits until all masters have applied all steps so far. Those that have no new steps are told the
+    /// position only with `tells_all`.
+    pub fn settle_all(&mut self, tells_all: bool) -> Result<()> {
+        for master in 0..self.masters() {
+            if tells_all || self.outlets[master].count > 0 {
+                self.send(master)?;
+            }
+        }
+        self.outlets.iter_mut().try_for_each(|outlet| outlet.master.answer().map(drop))
+    }
+
+    /// The replies of commands that read a master's data as they are before the present step.
+    pub fn read(&mut self, master: usize, commands: &[&[&[u8]]]) -> Result<Vec<Value>> {
+        ensure!(
+            self.is_due(master),
+            StartOver("a master of the target has lost what it had acknowledged".into())
+        );
+        // In a batch of their own: one that was applied before its answer was lost gives no replies.
+        self.send(master)?;
+        let outlet = &mut self.outlets[master];
+        let (mut words, at) = (Vec::new(), outlet.at.as_bytes());
+        let (database, counts): (_, Vec<_>) =
+            (self.database.to_string(), commands.iter().map(|words| words.len().to_string()).collect());
+        words.extend([
+            b"HF.FILL",
+            &b"APPLY"[..],
+            self.target.run.as_bytes(),
+            self.lane.as_bytes(),
+            at,
+            at,
+            b"2",
+            b"SELECT",
+            database.as_bytes(),
+        ]);
+        commands
+            .iter()
+            .zip(&counts)
+            .for_each(|(command, count)| words.extend([&[count.as_bytes()], *command].concat()));
+        let mut request = Vec::new();
+        holdfast_server::resp::as_client::write_request(&mut request, &words);
+        outlet.master.send(request)?;
+        Ok(outlet.master.answer()?.into_sequence().unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn positions_have_the_text_that_they_had_in_version_1() {
+        let position = Position { id: "ab".into(), offset: 77, step: 2, database: 5 };
+        assert_eq!(
+            (position.text().as_str(), Position::parse("ab 77 2 5")),
+            ("ab 77 2 5", Some(position.clone()))
+        );
+        assert_eq!((Position::parse("copy 00ff"), Position::parse("")), (None, None));
+    }
+}

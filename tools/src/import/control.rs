@@ -1,0 +1,85 @@
+//! `--switch` and `--cancel` from another terminal. The request for a switch, and its answer, are a lane at
+//! the target's first master, which the running import reads.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail, ensure};
+
+use super::fence;
+use super::servers::Servers;
+use super::target::{State, Target};
+use crate::print::print_line;
+
+/// The lane, and its positions besides the empty one. A refusal is followed by its reason.
+pub(super) const LANE: &str = "switch";
+pub(super) const ASKED: &str = "asked";
+pub(super) const TAKEN: &str = "taken";
+pub(super) const REFUSED: &str = "refused ";
+
+/// For so long a request waits to be taken, and then for its answer.
+const TAKE_PATIENCE: Duration = Duration::from_secs(10);
+const ANSWER_PATIENCE: Duration = Duration::from_secs(120);
+
+fn not_being_filled(target: &Target, state: &State) -> String {
+    let (name, source) = (&target.servers.name, state.get("source"));
+    match state.get("phase") {
+        "switched" => format!("{name} has been switched from {source} already: {}", state.get("summary")),
+        "cancelled" => format!("the import from {source} to {name} was cancelled"),
+        _ => format!("no import fills {name}"),
+    }
+}
+
+/// Asks the running import to switch, and waits for its answer.
+pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
+    let mut first = target.masters().remove(0);
+    let state = first.change(&["STATE"])?;
+    ensure!(state.is_closed(), not_being_filled(target, &state));
+    let run = state.get("run").to_owned();
+    ensure!(first.note(&run, LANE, state.at(LANE), ASKED)?, "somebody else is asking for the switch");
+    let began = Instant::now();
+    loop {
+        std::thread::sleep(Duration::from_millis(50));
+        let state = first.change(&["STATE"])?;
+        if state.get("phase") == "switched" {
+            // The import opens them a moment later, unless it is killed.
+            target.change_all(&["END", state.get("run"), state.get("summary")])?;
+            print_line(format!("switched: {}", state.get("summary")));
+            return Ok(());
+        }
+        ensure!(state.is_closed(), not_being_filled(target, &state));
+        match state.at(LANE) {
+            ASKED if began.elapsed() > TAKE_PATIENCE && first.note(&run, LANE, ASKED, "")? => {
+                bail!(
+                    "not switched: no import answers. Start it again with --follow; it goes on where it was"
+                );
+            }
+            ASKED | TAKEN => ensure!(
+                began.elapsed() < ANSWER_PATIENCE,
+                "the import has not answered: look at its screen, or start it again"
+            ),
+            other => {
+                bail!("not switched: {}", other.strip_prefix(REFUSED).unwrap_or("the import has begun again"))
+            }
+        }
+    }
+}
+
+/// Empties and opens the target, and lifts a fence that a broken-off switch has left. `source` gives the
+/// servers of this name with their login.
+pub(super) fn cancel(target: &Arc<Target>, source: impl FnOnce(&str) -> Result<Servers>) -> Result<()> {
+    let state = target.masters()[0].change(&["CANCEL"])?;
+    if state.get("phase") != "cancelled" {
+        bail!("{}. Nothing was changed", not_being_filled(target, &state));
+    }
+    target.change_all(&["CANCEL"])?;
+    if !state.at(fence::LANE).is_empty() {
+        fence::lift(&source(state.get("source"))?, state.at(fence::LANE))?;
+    }
+    print_line(format!(
+        "cancelled: {} has none of the data of {} any more, and both take writes",
+        target.servers.name,
+        state.get("source")
+    ));
+    Ok(())
+}

@@ -1,0 +1,129 @@
+//! FORMAT: the fence that keeps clients from writing to the source after the switch, so that there are never
+//! two places that take writes. It is `min-replicas-to-write 100000` at the masters and at their replicas,
+//! which a failover may promote. What they had before is noted at the target first, for whoever lifts it.
+//!
+//! ```text
+//! note = (address " " min-replicas-to-write " " min-replicas-max-lag ";")…
+//! ```
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::servers::{Layout, Servers};
+use crate::nodes::{NodeClient, address_text};
+
+/// The lane that has the note.
+pub(super) const LANE: &str = "fence";
+const SETTINGS: [&str; 2] = ["min-replicas-to-write", "min-replicas-max-lag"];
+
+/// The servers that are to be fenced.
+pub(super) struct Fence {
+    pub masters: Vec<NodeClient>,
+    pub replicas: Vec<NodeClient>,
+    /// See the head of this file.
+    pub note: String,
+    /// Where it may not hold.
+    pub warnings: Vec<String>,
+}
+
+impl Fence {
+    /// Finds the servers and reads their settings. Nothing is changed.
+    pub fn plan(source: &Servers, layout: &Layout) -> Result<Self> {
+        let mut fence =
+            Self { masters: Vec::new(), replicas: Vec::new(), note: String::new(), warnings: Vec::new() };
+        for address in &layout.masters {
+            let mut master = source.connect(address)?;
+            for replica in
+                master.fields(&["INFO", "replication"])?.values().filter_map(|line| replica_in(line))
+            {
+                match source.connect(&replica) {
+                    Ok(replica) => fence.replicas.push(replica),
+                    Err(error) => fence.warnings.push(format!(
+                        "the replica {replica} is not fenced, so it must not become master: {error:#}"
+                    )),
+                }
+            }
+            fence.masters.push(master);
+        }
+        for node in fence.masters.iter_mut().chain(&mut fence.replicas) {
+            fence.note += &node.address;
+            for name in SETTINGS {
+                let (_, value): (String, u64) =
+                    node.call(&["CONFIG", "GET", name]).context("the switch needs CONFIG at the source")?;
+                fence.note += &format!(" {value}");
+            }
+            fence.note.push(';');
+        }
+        Ok(fence)
+    }
+
+    /// Fences the replicas, or the masters.
+    pub fn raise(&mut self, at_masters: bool) -> Result<()> {
+        for node in if at_masters { &mut self.masters } else { &mut self.replicas } {
+            if !set(node, ["100000", "10"])? {
+                let address = &node.address;
+                self.warnings.push(format!(
+                    "CONFIG REWRITE has failed at {address}: after a restart it takes writes again"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The address in a line of INFO replication about a replica. The import's own connection has no port.
+fn replica_in(line: &str) -> Option<String> {
+    let (host, rest) = line.strip_prefix("ip=")?.split_once(",port=")?;
+    let port: u16 = rest.split(',').next()?.parse().ok()?;
+    (port > 0).then(|| address_text(host, port))
+}
+
+/// Returns whether the values are in the server's file, too.
+fn set(node: &mut NodeClient, values: [&str; 2]) -> Result<bool> {
+    for (name, value) in SETTINGS.into_iter().zip(values) {
+        node.call::<()>(&["CONFIG", "SET", name, value])?;
+    }
+    Ok(node.call::<()>(&["CONFIG", "REWRITE"]).is_ok())
+}
+
+fn servers_in(note: &str) -> impl Iterator<Item = (&str, [&str; 2])> {
+    note.split(';').filter_map(|server| match server.split(' ').collect::<Vec<_>>()[..] {
+        [address, replicas, lag] => Some((address, [replicas, lag])),
+        _ => None,
+    })
+}
+
+/// Gives the servers of a note their settings back, and ends their pause.
+///
+/// # Errors
+/// Says what has to be done by hand at those that cannot be reached. The others are done.
+pub(super) fn lift(source: &Servers, note: &str) -> Result<()> {
+    let lift = |(address, values): (&str, [&str; 2])| {
+        let lifted = source.connect(address).and_then(|mut node| {
+            set(&mut node, values)?;
+            node.call::<()>(&["CLIENT", "UNPAUSE"])
+        });
+        let by_hand = format!("CONFIG SET {} {}", SETTINGS[0], values[0]);
+        lifted.err().map(|error| {
+            format!("{address} may refuse writes until it is told {by_hand} and CONFIG REWRITE ({error:#})")
+        })
+    };
+    let failed: Vec<String> = servers_in(note).filter_map(lift).collect();
+    ensure!(failed.is_empty(), "{}", failed.join("; "));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_note_of_version_1_is_read_and_replicas_are_found() {
+        assert_eq!(
+            servers_in("a:1 0 10;[::1]:2 1 5;").collect::<Vec<_>>(),
+            [("a:1", ["0", "10"]), ("[::1]:2", ["1", "5"])]
+        );
+        let found =
+            ["ip=::1,port=7,state=online", "ip=10.0.0.1,port=0,state=online", "master"].map(replica_in);
+        assert_eq!(found, [Some("[::1]:7".to_owned()), None, None]);
+    }
+}

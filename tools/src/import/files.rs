@@ -1,0 +1,125 @@
+//! An import from the files of a Redis or Valkey server: `dump.rdb`, `appendonly.aof`, `appendonlydir`.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_server::resp::quoting;
+use holdfast_storage::redis_payload::file::{FileReader, has_head};
+use indicatif::{ProgressBar, ProgressStyle};
+
+use super::batches::Batches;
+use super::replay::{Replay, Share, Tally};
+use super::servers::keyspace;
+use super::target::Target;
+use crate::print::{counted, print_line};
+
+/// The files that hold one server's data, in their order.
+fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
+    if !path.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let mut manifests =
+        std::fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    manifests.retain(|file| file.extension().is_some_and(|extension| extension == "manifest"));
+    let [manifest] = &manifests[..] else {
+        bail!(
+            "it has {} files *.manifest, and an appendonlydir has one. For a snapshot, name the file dump.rdb itself",
+            manifests.len()
+        );
+    };
+    let mut files = Vec::new();
+    for line in
+        std::fs::read_to_string(manifest)?.lines().filter(|line| !line.is_empty() && !line.starts_with('#'))
+    {
+        let words = quoting::split(line.as_bytes()).unwrap_or_default();
+        let field = |name: &[u8]| words.chunks_exact(2).find(|pair| pair[0] == name).map(|pair| &pair[1][..]);
+        let (name, kind) = field(b"file")
+            .zip(field(b"type"))
+            .with_context(|| format!("its manifest has the line {line:?}"))?;
+        let file = path.join(&*String::from_utf8_lossy(name));
+        match kind {
+            b"b" => files.insert(0, file),
+            b"i" => files.push(file),
+            // History: the base has what it had.
+            _ => {}
+        }
+    }
+    Ok(files)
+}
+
+fn replay_file(replay: &mut Replay, input: impl Read) -> Result<()> {
+    let mut input = BufReader::with_capacity(256 << 10, input);
+    let mut commands: Box<dyn Read> = match input.fill_buf()? {
+        head if has_head(head) => {
+            let mut file = FileReader::new(input)?;
+            replay.load(&mut file, || true)?;
+            Box::new(file.into_rest())
+        }
+        [] | [b'*' | b'#', ..] => Box::new(input),
+        _ => bail!("it is neither an RDB file nor an append-only file"),
+    };
+    replay.batches.database = 0;
+    let mut bytes = vec![0; 256 << 10];
+    loop {
+        match commands.read(&mut bytes)? {
+            0 => return Ok(()),
+            length => replay.take(&bytes[..length])?,
+        }
+    }
+}
+
+/// Fills the empty target from these files, each of one server, and opens it.
+pub(super) fn import(paths: &[&Path], target: &Arc<Target>, tally: &Arc<Tally>) -> Result<()> {
+    let mut servers = Vec::new();
+    for path in paths {
+        let open = |file: PathBuf| {
+            Ok((File::open(&file).with_context(|| format!("cannot open {}", file.display()))?, file))
+        };
+        let files = files_of(path).with_context(|| path.display().to_string())?;
+        servers.push(files.into_iter().map(open).collect::<Result<Vec<_>>>()?);
+    }
+    let bytes = servers.iter().flatten().map(|(file, _)| Ok(file.metadata()?.len())).sum::<Result<u64>>()?;
+    let source = paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(" ");
+    if !target.begin(&source)?.iter().all(|state| state.is_new()) {
+        target.change_all(&["RESTART", &target.run])?;
+    }
+    let bar = ProgressBar::new(bytes)
+        .with_style(ProgressStyle::with_template("{bar:40} {bytes} of {total_bytes}, {eta} to go")?);
+    let filled = servers.iter().enumerate().try_for_each(|(lane, files)| {
+        let share = if paths.len() == 1 { Share::All } else { Share::Some };
+        let mut replay = Replay::new(Batches::new(target, lane, &[]), share, tally.clone());
+        for (index, (file, path)) in files.iter().enumerate() {
+            let path = path.display();
+            replay_file(&mut replay, bar.wrap_read(file)).with_context(|| path.to_string())?;
+            if let bytes @ 1.. = replay.incomplete_bytes() {
+                ensure!(index + 1 == files.len(), "{path} ends within a command");
+                bar.suspend(|| print_line(format!("{path} ends within a command or a transaction: its last {bytes} bytes are left out, as Redis does")));
+            }
+        }
+        replay.batches.settle_all(false)
+    });
+    bar.finish_and_clear();
+    if let Err(error) = filled {
+        let outcome = match target.change_all(&["CANCEL"]) {
+            Ok(_) => "The target is empty again",
+            Err(_) => "The target is not complete: run this again, or holdfast import --cancel",
+        };
+        bail!("{error:#}. {outcome}");
+    }
+    let mut keys = 0;
+    for address in target.servers.layout()?.masters {
+        keys += keyspace(&mut target.servers.connect(&address)?)?
+            .values()
+            .filter_map(|line| line.get("keys"))
+            .sum::<u64>();
+    }
+    let (keys, changes) = (counted(keys, "key"), counted(tally.changes.load(Relaxed), "command"));
+    let summary = format!("{keys} copied from {source} to {}, {changes} replayed", target.servers.name);
+    target.change_all(&["END", &target.run, &summary])?;
+    [summary].into_iter().chain(tally.left_out_line()).for_each(print_line);
+    Ok(())
+}

@@ -1,0 +1,384 @@
+//! `holdfast import --follow`: copies, follows, compares, and switches when it is asked to.
+
+use std::collections::BTreeSet;
+use std::io::{IsTerminal as _, Write as _};
+use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::compare::Comparison;
+use super::control::{self, ASKED, REFUSED, TAKEN};
+use super::extras::{copy_users, libraries};
+use super::fence;
+use super::live::{Live, moves_slots};
+use super::replay::Tally;
+use super::servers::{Layout, Servers, keyspace};
+use super::switch::{Outcome, Switch, Terms, leave_source, run_hook};
+use super::target::{StartOver, State, Target};
+use crate::print::{counted, grouped, human_bytes, print_line};
+
+/// Time between two looks at the lanes and at the operator's wishes.
+const TICK: Duration = Duration::from_millis(100);
+/// Time between two lines about the progress, when they go to a file.
+const LINE_PERIOD: Duration = Duration::from_secs(5);
+/// How often `--follow --switch` tries.
+const ATTEMPTS: u32 = 3;
+
+/// One line that shows the progress, below the lines that stay.
+struct Screen {
+    is_terminal: bool,
+    shown: Instant,
+    /// The number of changes when it was shown.
+    changes: u64,
+}
+
+impl Screen {
+    fn overwrite(&self, line: &str) {
+        if self.is_terminal {
+            // As in `print_line`, the work goes on without a reader. Wrapping is off, or a long line would
+            // stay.
+            let _ = write!(std::io::stdout(), "\r\x1b[K\x1b[?7l{line}\x1b[?7h")
+                .and_then(|()| std::io::stdout().flush());
+        }
+    }
+
+    fn say(&self, line: impl std::fmt::Display) {
+        self.overwrite("");
+        print_line(line);
+    }
+
+    fn is_due(&self) -> bool {
+        self.shown.elapsed() >= if self.is_terminal { Duration::from_millis(500) } else { LINE_PERIOD }
+    }
+}
+
+/// What the operator has asked for.
+pub(super) struct Follow {
+    pub source: Arc<Servers>,
+    pub target: Arc<Target>,
+    pub tally: Arc<Tally>,
+    pub spool: PathBuf,
+    pub terms: Terms,
+    pub with_users: bool,
+    /// Switches as soon as it is ready.
+    pub switches: bool,
+}
+
+impl Follow {
+    /// Runs until the switch.
+    pub fn run(&self) -> Result<()> {
+        let layout = self.source.layout()?;
+        let (about, is_old) = self.describe(&layout)?;
+        let before = self.target.change_all(&["STATE"])?;
+        if before[0].get("phase") == "switched"
+            && before[0].get("source") == self.source.name
+            && self.finish_switch(&before, &layout)?
+        {
+            return Ok(());
+        }
+        if before[0].get("phase") == "cancelled" {
+            self.target.change_all(&["CANCEL"])?;
+        }
+        let mut states = self.target.begin(&self.source.name)?;
+        let masters = counted(states.len() as u64, "master");
+        print_line(format!(
+            "{about}; target: {masters}, {}",
+            if states.iter().all(State::is_new) { "empty" } else { "filled in part" }
+        ));
+        let mut screen =
+            Screen { is_terminal: std::io::stdout().is_terminal(), shown: Instant::now(), changes: 0 };
+        let typed = typed_switches();
+        let mut follow = || {
+            self.undo_leftovers(&states[0])?;
+            self.copy_users(&layout, &screen)?;
+            loop {
+                match self.copy(&states, is_old, &typed, &mut screen) {
+                    Err(error) if error.is::<StartOver>() => {
+                        screen.say(format!("the copy begins again: {error:#}"))
+                    }
+                    ended => return ended,
+                }
+                states = self.target.change_all(&["RESTART", &self.target.run])?;
+                self.tally.keys.store(0, Relaxed);
+                self.tally.left_out.lock().clear();
+                std::thread::sleep(5 * TICK);
+            }
+        };
+        let ended = follow();
+        screen.overwrite("");
+        ended.map_err(|error| {
+            let is_closed = self.target.trouble.lock().is_some() || self.target.masters()[0].change(&["STATE"]).is_ok_and(|state| state.is_closed());
+            let to = &self.target.servers.name;
+            match is_closed {
+                true => anyhow::anyhow!("{error:#}\nThe target only serves reads. The same command goes on; holdfast import --cancel --to {to} empties and opens it"),
+                false => error,
+            }
+        })
+    }
+
+    /// A line about the source, and whether it is older than Redis 7.
+    fn describe(&self, layout: &Layout) -> Result<(String, bool)> {
+        let is_alone = |layout: &Layout| !layout.is_cluster;
+        ensure!(
+            !self.terms.keeps_source
+                || is_alone(layout) && is_alone(&self.target.layout) && !self.source.has_sentinels(),
+            "--keep-source is for one server without Sentinels, and a target without a cluster"
+        );
+        let mut databases = BTreeSet::new();
+        for address in &layout.masters {
+            databases.extend(
+                keyspace(&mut self.source.connect(address)?)?
+                    .into_keys()
+                    .map(|number| (number, format!(" {number}"))),
+            );
+        }
+        let mut first = self.source.connect(&layout.masters[0])?;
+        let info = first.fields(&["INFO", "server"])?;
+        ensure!(
+            !info.contains_key("holdfast_version"),
+            "{} is holdfast. --follow is for Redis and Valkey; leave it out, and stop the writers",
+            first.address
+        );
+        let of_redis =
+            info.get("redis_version").with_context(|| format!("{} reports no version", first.address))?;
+        let numbers: Vec<u32> = of_redis.split('.').filter_map(|number| number.parse().ok()).collect();
+        ensure!(
+            numbers >= vec![6, 2],
+            "the switch needs Redis 6.2 or later, and {} is {of_redis}: import from its dump.rdb",
+            first.address
+        );
+        let mut parts = vec![
+            info.get("valkey_version")
+                .map_or(format!("Redis {of_redis}"), |version| format!("Valkey {version}")),
+        ];
+        parts.extend(layout.is_cluster.then(|| counted(layout.masters.len() as u64, "master")));
+        parts.push(if databases.is_empty() {
+            "no keys".to_owned()
+        } else {
+            databases.into_iter().fold("databases".to_owned(), |all, (_, one)| all + &one)
+        });
+        parts.push(match libraries(&mut first)?.len() {
+            1 => "1 library".to_owned(),
+            count => format!("{count} libraries"),
+        });
+        if let Ok(users) = first.call::<Vec<String>>(&["ACL", "USERS"]) {
+            let hint = if users.len() > 1 && !self.with_users { " (--with-users copies them)" } else { "" };
+            parts.push(counted(users.len() as u64, "user") + hint);
+        }
+        Ok((format!("{}: {}", self.source.name, parts.join(", ")), numbers < vec![7]))
+    }
+
+    fn copy_users(&self, layout: &Layout, screen: &Screen) -> Result<()> {
+        if self.with_users {
+            screen.say(copy_users(&mut self.source.connect(&layout.masters[0])?, &self.target.servers)?);
+        }
+        Ok(())
+    }
+
+    /// The target's first master was switched from this source. Completes that, unless the target has been
+    /// emptied since for another rehearsal; then returns `false`.
+    fn finish_switch(&self, states: &[State], layout: &Layout) -> Result<bool> {
+        let (first, target) = (&states[0], &self.target);
+        if states.iter().any(State::is_closed) {
+            target.change_all(&["END", first.get("run"), first.get("summary")])?;
+            print_line("switched: the last run had been broken off during the switch, which is complete now");
+            let hooked = run_hook(&self.terms, &self.source, target);
+            let mut masters = layout
+                .masters
+                .iter()
+                .map(|address| self.source.connect(address))
+                .collect::<Result<Vec<_>>>()?;
+            print_line(leave_source(&self.terms, &self.source, target, &mut masters, first.at(fence::LANE))?);
+            return hooked.map(|()| true);
+        }
+        for address in &target.layout.masters {
+            if !keyspace(&mut target.servers.connect(address)?)?.is_empty() {
+                print_line(format!(
+                    "switched already: {}. Nothing was done now, and --on-switch has not run again",
+                    first.get("summary")
+                ));
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Takes back what an earlier run has done for a switch that it has not decided.
+    fn undo_leftovers(&self, state: &State) -> Result<()> {
+        let mut first = self.target.masters().remove(0);
+        if !state.at(fence::LANE).is_empty() {
+            match fence::lift(&self.source, state.at(fence::LANE)) {
+                Ok(()) => print_line(
+                    "the last run had been broken off during the switch: the source takes writes again",
+                ),
+                Err(error) => print_line(format!(
+                    "warning: the last run had been broken off during the switch, and {error:#}"
+                )),
+            }
+        }
+        for lane in [fence::LANE, control::LANE].into_iter().filter(|lane| !state.at(lane).is_empty()) {
+            first.note(&self.target.run, lane, state.at(lane), "")?;
+        }
+        Ok(())
+    }
+
+    /// The source's layout, as soon as it has one that stays.
+    fn settled_layout(&self, screen: &Screen) -> Layout {
+        let mut said = String::new();
+        loop {
+            let settled = self.source.layout().and_then(|layout| {
+                for address in &layout.masters {
+                    let mut master = self.source.connect(address)?;
+                    ensure!(!layout.is_cluster || !moves_slots(&mut master)?, "slots move at {address}");
+                }
+                Ok(layout)
+            });
+            match settled.map_err(|error| format!("waiting for the source: {error:#}")) {
+                Ok(layout) => return layout,
+                Err(line) if line == said => {}
+                Err(line) => {
+                    screen.say(&line);
+                    said = line;
+                }
+            }
+            std::thread::sleep(5 * TICK);
+        }
+    }
+
+    /// Runs one copy until the switch.
+    fn copy(
+        &self,
+        states: &[State],
+        is_old: bool,
+        typed: &mpsc::Receiver<()>,
+        screen: &mut Screen,
+    ) -> Result<()> {
+        let (source, target, run) = (&*self.source, &self.target, &self.target.run);
+        let mut live =
+            Live::start(source, self.settled_layout(screen), target, states, &self.tally, &self.spool)?;
+        let mut comparison = Comparison::new(self.source.clone(), target.clone(), is_old);
+        let mut first = target.masters().remove(0);
+        let (mut has_been_ready, mut attempts, mut said) = (false, 0, None);
+        loop {
+            live.tend(source)?;
+            let statuses = live.statuses();
+            let is_copied = statuses.iter().all(|status| status.applied.is_some());
+            let mut trouble =
+                statuses.iter().find_map(|status| status.trouble.clone()).or(target.trouble.lock().clone());
+            let (tick_end, is_close) =
+                (Instant::now() + TICK, live.lag < self.terms.max_pause.min(Duration::from_secs(2)) / 2);
+            while is_copied && is_close && trouble.is_none() && Instant::now() < tick_end {
+                match comparison.step(&live.layout) {
+                    Ok(true) => {}
+                    Ok(false) => break,
+                    Err(error) => trouble = Some(format!("the comparison has failed: {error:#}")),
+                }
+            }
+            std::thread::sleep(tick_end.saturating_duration_since(Instant::now()));
+            let not_ready = match () {
+                () if trouble.is_some() => trouble.clone(),
+                () if !is_copied => Some("the copy is not complete".to_owned()),
+                () if !comparison.is_through() => {
+                    Some(format!("only {} % are compared", comparison.percent()))
+                }
+                () if !is_close => Some(format!("the target is {:.2} s behind", live.lag.as_secs_f64())),
+                () => None,
+            };
+            let is_first_ready = not_ready.is_none() && !std::mem::replace(&mut has_been_ready, true);
+            if screen.is_due() || is_first_ready {
+                self.show_progress(screen, &live, &comparison, trouble.as_deref());
+            }
+            if let Some(line) = self.tally.left_out_line().filter(|_| is_copied && said.is_none()) {
+                screen.say(said.insert(line));
+            }
+            if is_first_ready && !self.switches {
+                let press = if std::io::stdin().is_terminal() { "press s and Enter, or " } else { "" };
+                screen
+                    .say(format!("ready: {press}run  holdfast import --switch --to {}", target.servers.name));
+            }
+            let state = first.change(&["STATE"])?;
+            ensure!(state.get("phase") != "cancelled", "the import was cancelled");
+            ensure!(state.get("run") == run, "another holdfast import has taken over");
+            let is_asked =
+                state.at(control::LANE) == ASKED && first.note(run, control::LANE, ASKED, TAKEN)?;
+            let is_own_attempt = self.switches && not_ready.is_none();
+            if !(is_asked || is_own_attempt || typed.try_recv().is_ok()) {
+                continue;
+            }
+            let outcome = match not_ready {
+                Some(why) => Outcome::Undone(why),
+                None => {
+                    self.copy_users(&live.layout, screen)?;
+                    Switch { source, target, live: &live, terms: &self.terms }.attempt(&mut comparison)?
+                }
+            };
+            match outcome {
+                Outcome::Switched(lines, afterwards) => {
+                    lines.into_iter().chain(self.tally.left_out_line()).for_each(|line| screen.say(line));
+                    return afterwards;
+                }
+                Outcome::Undone(why) => {
+                    screen
+                        .say(format!("not switched: {why}. The source takes writes, and the import goes on"));
+                    if is_asked {
+                        first.note(run, control::LANE, TAKEN, &format!("{REFUSED}{why}"))?;
+                    }
+                    attempts += u32::from(is_own_attempt);
+                    ensure!(attempts < ATTEMPTS, "the switch has failed {ATTEMPTS} times");
+                    std::thread::sleep(if is_own_attempt { 10 * TICK } else { Duration::ZERO });
+                }
+            }
+        }
+    }
+
+    fn show_progress(
+        &self,
+        screen: &mut Screen,
+        live: &Live,
+        comparison: &Comparison,
+        trouble: Option<&str>,
+    ) {
+        let (statuses, changes) = (live.statuses(), self.tally.changes.load(Relaxed));
+        let rate = ((changes - std::mem::replace(&mut screen.changes, changes)) as f64
+            / screen.shown.elapsed().as_secs_f64()) as u64;
+        let behind: Option<u64> =
+            statuses.iter().map(|status| Some(status.received.saturating_sub(status.applied?))).sum();
+        let mut line = match self.tally.keys.load(Relaxed) {
+            0 if behind.is_some() => "copied".to_owned(),
+            keys => format!("copied {} keys", grouped(keys)),
+        };
+        if let Some(bytes) = behind {
+            let (lag, differing) = (live.lag.as_secs_f64(), comparison.differing().count() as u64);
+            line +=
+                &format!("    live {} changes/s    behind {lag:.2} s, {}", grouped(rate), human_bytes(bytes));
+            line += &format!("    compared {} %, {} differ", comparison.percent(), grouped(differing));
+            line.extend(
+                comparison.differing().next().map(|key| format!(", such as \"{}\"", key.escape_ascii())),
+            );
+        }
+        if let Some(trouble) = trouble {
+            line = format!("waiting: {trouble}    {line}");
+        }
+        if screen.is_terminal {
+            screen.overwrite(&line)
+        } else {
+            print_line(line)
+        }
+        screen.shown = Instant::now();
+    }
+}
+
+/// Gets a message whenever the operator types `s`.
+fn typed_switches() -> mpsc::Receiver<()> {
+    let (sender, receiver) = mpsc::channel();
+    if std::io::stdin().is_terminal() {
+        let lines = || std::io::stdin().lines().map_while(Result::ok);
+        std::thread::spawn(move || {
+            lines().filter(|line| line.trim() == "s").try_for_each(|_| sender.send(()))
+        });
+    }
+    receiver
+}

@@ -1,0 +1,158 @@
+//! The lanes of one copy: begins or continues them, keeps them at their shards' masters, and knows how far
+//! behind they are.
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::batches::{Batches, Position};
+use super::lane::{Lane, Status};
+use super::replay::{Replay, Share, Tally};
+use super::servers::{Layout, Servers};
+use super::target::{StartOver, State, Target};
+use crate::nodes::NodeClient;
+
+/// The lane that notes which shard of the source has which slots.
+const SLOTS_LANE: &str = "slots";
+/// How often the source is asked for its masters, and how often while one does not answer.
+const LOOK: Duration = Duration::from_secs(2);
+const LOOK_IN_TROUBLE: Duration = Duration::from_millis(200);
+
+/// The lanes. They stop when this is dropped.
+pub(super) struct Live {
+    pub layout: Layout,
+    /// The age of the oldest change that was received and not applied, at the last look.
+    pub lag: Duration,
+    lanes: Vec<Arc<Lane>>,
+    looked: Instant,
+    /// What each lane had received at moments whose changes the target has not all applied yet.
+    unapplied: VecDeque<(Instant, Vec<u64>)>,
+}
+
+/// Whether this master of a cluster is giving away or taking a slot, key by key.
+pub(super) fn moves_slots(master: &mut NodeClient) -> Result<bool> {
+    let nodes: String = master.call(&["CLUSTER", "NODES"])?;
+    Ok(nodes.contains("->-") || nodes.contains("-<-"))
+}
+
+/// Where a lane goes on whose masters at the target are at these positions: at the first of them.
+fn resume_at(master: &mut NodeClient, positions: &[String]) -> Result<Position> {
+    let again = |why: &str| StartOver(why.to_owned());
+    let positions: Option<Vec<Position>> = positions.iter().map(|text| Position::parse(text)).collect();
+    let positions = positions.ok_or_else(|| again("the last run has not finished its copy"))?;
+    let info = master.fields(&["INFO", "replication"])?;
+    let field = |name| info.get(name).with_context(|| format!("{} does not report {name}", master.address));
+    let number = |name| Ok::<_, anyhow::Error>(field(name)?.parse::<i64>()?.max(0) as u64);
+    // The later ones are checked, too: the steps up to them are skipped, so they must be of this stream.
+    for Position { id, offset, step, .. } in &positions {
+        let end = offset + u64::from(*step > 0);
+        let is_there = id == field("master_replid")? && end <= number("master_repl_offset")?
+            || id == field("master_replid2")? && end < number("second_repl_offset")?;
+        ensure!(is_there, again("the source does not have all that the target has got from it"));
+    }
+    let first = positions.into_iter().min_by_key(Position::order).context("the target has no master")?;
+    let is_kept =
+        number("repl_backlog_active")? == 1 && first.offset + 1 >= number("repl_backlog_first_byte_offset")?;
+    ensure!(
+        is_kept,
+        again("the source has not kept what was written since the last run (repl-backlog-size)")
+    );
+    Ok(Position { id: field("master_replid")?.clone(), ..first })
+}
+
+impl Live {
+    /// Starts the lanes where the target's masters, which are in these states, have come to.
+    ///
+    /// # Errors
+    /// [`StartOver`] when they cannot go on there.
+    pub fn start(
+        source: &Servers,
+        layout: Layout,
+        target: &Arc<Target>,
+        states: &[State],
+        tally: &Arc<Tally>,
+        spool: &Path,
+    ) -> Result<Self> {
+        let is_new = states.iter().all(State::is_new);
+        let slots: String = layout
+            .owners
+            .chunk_by(|one, next| one == next)
+            .map(|run| format!("{}x{} ", run.len(), run[0]))
+            .collect();
+        if is_new {
+            target.masters()[0].note(&target.run, SLOTS_LANE, "", &slots)?;
+        } else {
+            ensure!(
+                states.iter().all(|state| state.get("phase") == "filling"),
+                StartOver("the last run has ended with an error".into())
+            );
+            ensure!(
+                states[0].at(SLOTS_LANE) == slots,
+                StartOver("the source's shards have other slots than in the last run".into())
+            );
+        }
+        let mut replays = Vec::new();
+        for (index, address) in layout.masters.iter().enumerate() {
+            let positions: Vec<String> =
+                states.iter().map(|state| state.at(&index.to_string()).to_owned()).collect();
+            let mut batches = Batches::new(target, index, &positions);
+            if !is_new {
+                batches.position = Some(resume_at(&mut source.connect(address)?, &positions)?);
+            }
+            let share =
+                if layout.masters.len() == 1 { Share::All } else { Share::Shard(layout.clone(), index) };
+            replays.push(Replay::new(batches, share, tally.clone()));
+        }
+        let start = |(address, replay): (&String, _)| Lane::start(address, &source.login, spool, replay);
+        let lanes = layout.masters.iter().zip(replays).map(start).collect();
+        Ok(Self { layout, lag: Duration::ZERO, lanes, looked: Instant::now(), unapplied: VecDeque::new() })
+    }
+
+    /// How far each lane has come.
+    pub fn statuses(&self) -> Vec<Status> {
+        self.lanes.iter().map(|lane| lane.status.lock().clone()).collect()
+    }
+
+    /// Looks after the lanes. Call it several times a second.
+    ///
+    /// # Errors
+    /// Why one of them has ended.
+    pub fn tend(&mut self, source: &Servers) -> Result<()> {
+        if let Some(error) = self.lanes.iter().find_map(|lane| lane.failure.lock().take()) {
+            return Err(error);
+        }
+        let statuses = self.statuses();
+        self.unapplied.push_back((Instant::now(), statuses.iter().map(|status| status.received).collect()));
+        let is_applied = |offsets: &[u64]| {
+            statuses.iter().zip(offsets).all(|(status, offset)| status.applied >= Some(*offset))
+        };
+        while self.unapplied.pop_front_if(|(_, offsets)| is_applied(offsets)).is_some() {}
+        self.lag = self.unapplied.front().map_or(Duration::ZERO, |(then, _)| then.elapsed());
+        let is_in_trouble = statuses.iter().any(|status| status.trouble.is_some());
+        if self.looked.elapsed() >= if is_in_trouble { LOOK_IN_TROUBLE } else { LOOK } {
+            // While no server answers, the lanes say what is wrong.
+            if let Ok(layout) = source.layout() {
+                ensure!(
+                    layout.owners == self.layout.owners,
+                    StartOver("slots have moved at the source".into())
+                );
+                self.lanes
+                    .iter()
+                    .zip(&layout.masters)
+                    .for_each(|(lane, address)| lane.status.lock().address.clone_from(address));
+                self.layout = layout;
+            }
+            self.looked = Instant::now();
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Live {
+    fn drop(&mut self) {
+        self.lanes.iter().for_each(|lane| lane.stop());
+    }
+}

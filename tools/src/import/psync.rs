@@ -1,0 +1,186 @@
+//! The connection on which a master of the source takes the import for a replica.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs as _};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_server::resp::as_client::write_request;
+
+use crate::login::Login;
+use crate::nodes::parse_address;
+
+/// A read returns after this time without bytes, so that the caller can do other things.
+const TICK: Duration = Duration::from_millis(100);
+/// A master sends something every 10 s. Its replicas give up after this time.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Length of the mark that ends a file whose length the master did not know.
+const MARK_BYTES: usize = 40;
+
+/// The master refuses, and will do so again.
+#[derive(Debug)]
+pub(super) struct Refused(String);
+
+impl std::fmt::Display for Refused {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Refused {}
+
+/// How a master has answered PSYNC.
+pub(super) enum Answer {
+    /// A file follows, and then the stream with this id from this offset on.
+    File(String, u64),
+    /// The stream goes on. It has this id from now on.
+    Continue(Option<String>),
+}
+
+trait Socket: Read + Write {}
+impl<S: Read + Write> Socket for S {}
+
+/// The connection.
+pub(super) struct Link<'w> {
+    socket: Box<dyn Socket>,
+    /// Asked whenever a read returns.
+    is_wanted: &'w dyn Fn() -> bool,
+    /// Bytes that were read and not used.
+    unread: Vec<u8>,
+    buffer: Vec<u8>,
+    heard: Instant,
+}
+
+impl<'w> Link<'w> {
+    /// Connects, and asks for the stream with this id after this offset, or else for everything.
+    pub fn open(
+        address: &str,
+        login: &Login,
+        after: Option<(&str, u64)>,
+        is_wanted: &'w dyn Fn() -> bool,
+    ) -> Result<(Self, Answer)> {
+        let (host, port) = parse_address(address)?;
+        let mut tried = (&*host, port)
+            .to_socket_addrs()?
+            .map(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
+        let first = tried.next().context("its name has no address")?;
+        let mut tcp = first.or_else(|error| tried.find_map(Result::ok).ok_or(error))?;
+        tcp.set_nodelay(true)?;
+        tcp.set_write_timeout(Some(CONNECT_TIMEOUT))?;
+        tcp.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+        let mut tls = login.tls_connection(&host)?;
+        if let Some(tls) = &mut tls {
+            tls.complete_io(&mut tcp)?;
+        }
+        tcp.set_read_timeout(Some(TICK))?;
+        let socket: Box<dyn Socket> = match tls {
+            Some(tls) => Box::new(rustls::StreamOwned::new(tls, tcp)),
+            None => Box::new(tcp),
+        };
+        let mut link =
+            Self { socket, is_wanted, unread: Vec::new(), buffer: vec![0; 256 << 10], heard: Instant::now() };
+        // What is refused here is refused again with PSYNC, or does not matter. Without a version Valkey 9
+        // sends no file that has fields that expire.
+        let greetings =
+            [vec!["REPLCONF", "capa", "eof", "capa", "psync2"], vec!["REPLCONF", "version", "9.1.0"]];
+        for words in login.auth_command().into_iter().chain(greetings) {
+            link.send(&words)?;
+            link.line()?;
+        }
+        let (id, next) = after.map_or(("?", "-1".to_owned()), |(id, offset)| (id, (offset + 1).to_string()));
+        link.send(&["PSYNC", id, &next])?;
+        let line = link.line()?;
+        let answer = match line.split(' ').collect::<Vec<_>>()[..] {
+            ["+FULLRESYNC", id, offset] => Answer::File(id.to_owned(), offset.parse()?),
+            ["+CONTINUE", ref id @ ..] => Answer::Continue(id.first().map(|id| (*id).to_owned())),
+            ["-LOADING" | "-NOMASTERLINK" | "-MASTERDOWN" | "-BUSY", ..] => bail!("{line}"),
+            _ => bail!(Refused(format!(
+                "{address} refuses PSYNC ({line}). The user needs +psync and +replconf. Where a service allows neither, stop \
+                 the writers and import without --follow, or from its dump.rdb"
+            ))),
+        };
+        Ok((link, answer))
+    }
+
+    /// Sends a command.
+    pub fn send(&mut self, words: &[&str]) -> io::Result<()> {
+        let mut request = Vec::new();
+        write_request(&mut request, words);
+        self.socket.write_all(&request).and_then(|()| self.socket.flush())
+    }
+
+    fn read_more(&mut self) -> Result<()> {
+        ensure!((self.is_wanted)(), "another server is the master now");
+        match self.socket.read(&mut self.buffer) {
+            Ok(0) => bail!("it has closed the connection"),
+            Ok(length) => {
+                self.unread.extend_from_slice(&self.buffer[..length]);
+                self.heard = Instant::now();
+            }
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted
+                ) =>
+            {
+                ensure!(
+                    self.heard.elapsed() < SILENCE_MAX,
+                    "it has been silent for {} s",
+                    SILENCE_MAX.as_secs()
+                );
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    /// The next line that is not empty. A master sends empty ones while it makes its file.
+    fn line(&mut self) -> Result<String> {
+        loop {
+            let Some(end) = self.unread.iter().position(|byte| *byte == b'\n') else {
+                self.read_more()?;
+                continue;
+            };
+            let line = String::from_utf8_lossy(self.unread.drain(..=end).as_slice()).trim().to_owned();
+            if !line.is_empty() {
+                return Ok(line);
+            }
+        }
+    }
+
+    /// Gives the file to `take`, piece by piece.
+    pub fn read_file(&mut self, mut take: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
+        let line = self.line()?;
+        let Some(mark) = line.strip_prefix("$EOF:") else {
+            let length = line.strip_prefix('$').and_then(|length| length.parse::<usize>().ok());
+            let mut left = length.with_context(|| format!("it has sent {line:?} instead of a file"))?;
+            loop {
+                let length = left.min(self.unread.len());
+                take(self.unread.drain(..length).as_slice())?;
+                left -= length;
+                if left == 0 {
+                    return Ok(());
+                }
+                self.read_more()?;
+            }
+        };
+        // Nothing follows the mark until the master has got an acknowledgement.
+        loop {
+            take(self.unread.drain(..self.unread.len().saturating_sub(MARK_BYTES)).as_slice())?;
+            if self.unread == mark.as_bytes() {
+                self.unread.clear();
+                return Ok(());
+            }
+            self.read_more()?;
+        }
+    }
+
+    /// The next bytes of the stream; none if nothing has come for a moment.
+    pub fn read_stream(&mut self) -> Result<std::vec::Drain<'_, u8>> {
+        if self.unread.is_empty() {
+            self.read_more()?;
+        }
+        Ok(self.unread.drain(..))
+    }
+}

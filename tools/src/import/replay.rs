@@ -1,0 +1,423 @@
+//! Does to the target what a source's file and commands say.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_server::command_table::arguments::is;
+use holdfast_server::command_table::keys::key_indexes_with_spec;
+use holdfast_server::command_table::{CommandId, resolve};
+use holdfast_server::glob;
+use holdfast_server::resp::{Limits, RequestParser};
+use holdfast_storage::number::parse_i64;
+use holdfast_storage::platform::clock::wall_clock_ms;
+use holdfast_storage::redis_payload::file::{FileReader, Item, Key, libraries_of_dump};
+use holdfast_storage::types::{ValueRef, value_format};
+use parking_lot::Mutex;
+
+use super::batches::Batches;
+use super::servers::Layout;
+use super::spread::spread;
+use super::target::StartOver;
+
+/// A value that is larger than this is sent in parts.
+const WHOLE_BYTES_MAX: usize = 64 << 20;
+/// Bytes of one part, about.
+const PART_BYTES: usize = 512 << 10;
+
+/// What all lanes have done, and may leave out.
+#[derive(Default)]
+pub(super) struct Tally {
+    /// `--without`.
+    pub without: Vec<String>,
+    /// The longest argument in bytes that the target takes.
+    pub longest: usize,
+    pub keys: AtomicU64,
+    pub changes: AtomicU64,
+    /// How often each thing was left out.
+    pub left_out: Mutex<BTreeMap<String, u64>>,
+}
+
+impl Tally {
+    fn may_leave_out(&self, name: &str) -> bool {
+        let matches = |pattern: &String| {
+            glob::matches(pattern.to_lowercase().as_bytes(), name.to_lowercase().as_bytes())
+        };
+        self.without.iter().any(matches)
+    }
+
+    fn count_left_out(&self, what: String) {
+        *self.left_out.lock().entry(what).or_default() += 1;
+    }
+
+    /// What was left out, as a line; `None` if nothing was.
+    pub fn left_out_line(&self) -> Option<String> {
+        let all: Vec<String> =
+            self.left_out.lock().iter().map(|(what, count)| format!("{what}: {count}")).collect();
+        (!all.is_empty()).then(|| format!("left out: {}", all.join("; ")))
+    }
+}
+
+/// Which keys a lane brings.
+pub(super) enum Share {
+    /// All of the target's.
+    All,
+    /// Those of the shard with this index.
+    Shard(Layout, usize),
+    /// Some; other files bring the rest.
+    Some,
+}
+
+/// One lane.
+pub(super) struct Replay {
+    pub batches: Batches,
+    share: Share,
+    tally: Arc<Tally>,
+    /// Commands that are not complete yet.
+    unread: Vec<u8>,
+    parser: RequestParser,
+    /// The commands since MULTI.
+    transaction: Option<Vec<Vec<Vec<u8>>>>,
+    /// Bytes of the present item so far.
+    length: u64,
+}
+
+impl Replay {
+    pub fn new(batches: Batches, share: Share, tally: Arc<Tally>) -> Self {
+        Self {
+            batches,
+            share,
+            tally,
+            unread: Vec::new(),
+            parser: RequestParser::default(),
+            transaction: None,
+            length: 0,
+        }
+    }
+
+    /// The index of the target's master for this key.
+    fn master_of(&self, key: &[u8]) -> Result<usize> {
+        if let Share::Shard(source, index) = &self.share {
+            ensure!(source.owner(key) == *index, StartOver("slots move at the source".into()));
+        }
+        Ok(self.batches.target.layout.owner(key))
+    }
+
+    /// Copies all of a file. Returns the database that is selected after it.
+    ///
+    /// # Errors
+    /// Also when it has keys of modules that may not be left out. They are all counted first.
+    pub fn load(&mut self, file: &mut FileReader<impl Read>, is_wanted: impl Fn() -> bool) -> Result<u64> {
+        let (mut selected, mut refused) = (0, BTreeMap::new());
+        while let Some(item) = file.next_item()? {
+            ensure!(is_wanted(), "the copy was given up");
+            match item {
+                Item::Key(key) if refused.is_empty() => self.load_key(&key)?,
+                Item::Key(_) => {}
+                Item::Library(code) => self.at_all_masters(&[b"FUNCTION", b"LOAD", b"REPLACE", &code])?,
+                Item::ModuleKey(kind, _) if self.tally.may_leave_out(&kind) => {
+                    self.tally.count_left_out(format!("keys of type {kind}"))
+                }
+                Item::ModuleKey(kind, name) => refused.entry(kind).or_insert((name, 0u64)).1 += 1,
+                Item::ModuleData(module) => {
+                    self.tally.count_left_out(format!("settings of the module {module}"))
+                }
+                Item::Fact(name, value) if name == b"repl-stream-db" => {
+                    selected = parse_i64(&value).unwrap_or(0).max(0) as u64
+                }
+                Item::Fact(..) => {}
+            }
+        }
+        let named = |(kind, (name, count)): (&String, &(Vec<u8>, u64))| {
+            format!(
+                "{count} of type {kind}, such as \"{}\" (--without {kind} leaves them out)",
+                name.escape_ascii()
+            )
+        };
+        ensure!(
+            refused.is_empty(),
+            "holdfast cannot hold keys of modules: {}",
+            refused.iter().map(named).collect::<Vec<_>>().join(", ")
+        );
+        Ok(selected)
+    }
+
+    fn load_key(&mut self, Key { database, name, expires_at_ms, value, payload }: &Key) -> Result<()> {
+        let (master, at_ms) = (self.master_of(name)?, expires_at_ms.map(|at_ms| at_ms.to_string()));
+        let (value, most) = (value.as_ref(), WHOLE_BYTES_MAX.min(self.tally.longest));
+        self.batches.database = *database;
+        match (value, &at_ms) {
+            (ValueRef::String(text), None) if text.len() <= most => {
+                self.batches.add(master, &[b"SET", name, text.bytes(&mut itoa::Buffer::new())]);
+            }
+            (ValueRef::String(text), Some(at_ms)) if text.len() <= most => {
+                self.batches.add(
+                    master,
+                    &[b"SET", name, text.bytes(&mut itoa::Buffer::new()), b"PXAT", at_ms.as_bytes()],
+                );
+            }
+            (ValueRef::Stream(_), _) if payload.len() > self.tally.longest => {
+                bail!(
+                    "the stream \"{}\" has {} bytes: raise proto-max-bulk-len at the target",
+                    name.escape_ascii(),
+                    payload.len()
+                );
+            }
+            _ if matches!(value, ValueRef::Stream(_))
+                || payload.len().max(value_format::encoded_len(value) as usize) <= most =>
+            {
+                self.batches.add(
+                    master,
+                    &[b"RESTORE", name, at_ms.as_deref().unwrap_or("0").as_bytes(), payload, b"ABSTTL"],
+                );
+            }
+            _ => {
+                self.load_in_parts(master, name, value)?;
+                at_ms
+                    .iter()
+                    .for_each(|at_ms| self.batches.add(master, &[b"PEXPIREAT", name, at_ms.as_bytes()]));
+            }
+        }
+        self.tally.keys.fetch_add(1, Relaxed);
+        self.batches.next_item(0)
+    }
+
+    fn load_in_parts(&mut self, master: usize, name: &[u8], value: ValueRef<'_>) -> Result<()> {
+        let mut digits = itoa::Buffer::new();
+        type Elements<'v> = Box<dyn Iterator<Item = Vec<Vec<u8>>> + 'v>;
+        let (command, elements): (&[u8], Elements<'_>) = match value {
+            ValueRef::String(text) => (
+                b"APPEND",
+                Box::new(text.bytes(&mut digits).chunks(PART_BYTES).map(|part| vec![part.to_vec()])),
+            ),
+            ValueRef::List(list) => (b"RPUSH", Box::new(list.iter().map(|element| vec![element.to_vec()]))),
+            ValueRef::Set(set) => (b"SADD", Box::new(set.iter().map(|member| vec![member.to_vec()]))),
+            ValueRef::Hash(hash) => {
+                (b"HSET", Box::new(hash.iter().map(|(field, value)| vec![field.to_vec(), value.to_vec()])))
+            }
+            ValueRef::SortedSet(set) => (
+                b"ZADD",
+                Box::new(
+                    set.iter_from(0)
+                        .map(|(member, score)| vec![format!("{score:e}").into_bytes(), member.to_vec()]),
+                ),
+            ),
+            ValueRef::Stream(_) => unreachable!("a stream is sent whole"),
+        };
+        let (mut elements, mut part, mut bytes) = (elements.peekable(), Vec::new(), 0);
+        while let Some(words) = elements.next() {
+            bytes += words.iter().map(|word| word.len() + size_of::<Vec<u8>>()).sum::<usize>();
+            part.extend(words);
+            if bytes >= PART_BYTES || elements.peek().is_none() {
+                self.batches.add(
+                    master,
+                    &[command, name].into_iter().chain(part.iter().map(Vec::as_slice)).collect::<Vec<_>>(),
+                );
+                self.batches.next_item(0)?;
+                (part, bytes) = (Vec::new(), 0);
+            }
+        }
+        let ValueRef::Hash(hash) = value else { return Ok(()) };
+        for (field, at_ms) in hash.iter().filter_map(|(field, _)| Some((field, hash.expiry_ms(field)?))) {
+            self.batches
+                .add(master, &[b"HPEXPIREAT", name, at_ms.to_string().as_bytes(), b"FIELDS", b"1", field]);
+            self.batches.next_item(0)?;
+        }
+        Ok(())
+    }
+
+    /// Bytes of a command or a transaction whose end has not come.
+    pub fn incomplete_bytes(&self) -> u64 {
+        self.unread.len() as u64 + self.length
+    }
+
+    /// Takes the next bytes of a stream or an append-only file.
+    pub fn take(&mut self, bytes: &[u8]) -> Result<()> {
+        let (mut unread, mut parser) = (std::mem::take(&mut self.unread), std::mem::take(&mut self.parser));
+        unread.extend_from_slice(bytes);
+        let (mut at, mut counted) = (0, 0);
+        let limits = Limits { bulk_max: isize::MAX as usize, authenticated: true };
+        while let Some(request) =
+            parser.next(&unread, &mut at, &limits).ok().context("there are bytes that are no command")?
+        {
+            at += request.length();
+            self.length += (at - std::mem::replace(&mut counted, at)) as u64;
+            let words = request.arguments();
+            match &mut self.transaction {
+                // A time stamp of an append-only file.
+                _ if words[0].starts_with(b"#") => {}
+                None if is(words[0], "MULTI") => self.transaction = Some(Vec::new()),
+                None => self.run(words)?,
+                Some(queued) if !is(words[0], "EXEC") => {
+                    queued.push(words.iter().map(|word| word.to_vec()).collect())
+                }
+                Some(_) => {
+                    for words in self.transaction.take().unwrap_or_default() {
+                        self.run(&words.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+                    }
+                }
+            }
+            if self.transaction.is_none() {
+                self.batches.next_item(std::mem::take(&mut self.length))?;
+            }
+        }
+        self.length += (at - counted) as u64;
+        unread.drain(..at);
+        unread.shrink_to(2 * unread.len() + PART_BYTES);
+        (self.unread, self.parser) = (unread, parser);
+        Ok(())
+    }
+
+    fn run(&mut self, words: &[&[u8]]) -> Result<()> {
+        use CommandId as C;
+        let is_shard = matches!(self.share, Share::Shard(..));
+        let (id, spec) = match resolve(words) {
+            Ok((C::Cluster, _)) | Err(_)
+                if is_shard && ["CLUSTER", "TRIMSLOTS", "SFLUSH"].iter().any(|name| is(words[0], name)) =>
+            {
+                bail!(StartOver("slots move at the source".into()));
+            }
+            // They change no data. PFCOUNT only stores a count that can be found again.
+            Ok((C::Ping | C::Replconf | C::Publish | C::Spublish | C::Script | C::Pfcount, _)) => {
+                return Ok(());
+            }
+            Ok(found) => found,
+            Err(_) => return self.leave_out(words),
+        };
+        if id == C::Select {
+            self.batches.database = parse_i64(words[1])
+                .and_then(|number| number.try_into().ok())
+                .context("SELECT has no number")?;
+            return Ok(());
+        }
+        self.tally.changes.fetch_add(1, Relaxed);
+        match id {
+            C::Function => return self.function(words),
+            C::Flushall | C::Flushdb | C::Swapdb => match self.share {
+                Share::All => return self.at_all_masters(words),
+                Share::Shard(..) => {
+                    bail!(StartOver(format!("a shard of the source has run '{}'", spec.name)))
+                }
+                Share::Some => bail!(
+                    "it has '{}', which would hit the keys of the other files: run BGREWRITEAOF first",
+                    spec.name
+                ),
+            },
+            C::Eval | C::Evalsha => bail!(
+                "the source passes on scripts instead of their effects: set lua-replicate-commands yes there"
+            ),
+            _ => {}
+        }
+        if let Some(changed) = with_absolute_time(id, words, wall_clock_ms) {
+            return self.run(&changed.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        }
+        let (mut first, mut is_spread) = (None, false);
+        for key in key_indexes_with_spec(spec, words) {
+            let master = self.master_of(words[key])?;
+            is_spread |= *first.get_or_insert(master) != master;
+        }
+        match first {
+            _ if is_spread => {
+                spread(&mut self.batches, id, words, &key_indexes_with_spec(spec, words).collect::<Vec<_>>())?
+            }
+            Some(master) => self.batches.step(master, words),
+            None => bail!("the source has sent '{}', which names no key", spec.name),
+        }
+        Ok(())
+    }
+
+    fn leave_out(&self, words: &[&[u8]]) -> Result<()> {
+        let (name, key) =
+            (String::from_utf8_lossy(words[0]).to_uppercase(), words.get(1).copied().unwrap_or_default());
+        ensure!(
+            self.tally.may_leave_out(&name),
+            "the source has run {name} \"{}\", which holdfast does not have (--without {name} leaves it out)",
+            key.escape_ascii()
+        );
+        self.tally.count_left_out(format!("commands {name}"));
+        Ok(())
+    }
+
+    /// Each master gets the command in a batch of its own.
+    fn at_all_masters(&mut self, words: &[&[u8]]) -> Result<()> {
+        for master in 0..self.batches.masters() {
+            self.batches.send(master)?;
+            self.batches.step(master, words);
+            self.batches.send(master)?;
+        }
+        Ok(())
+    }
+
+    /// Libraries are changed in such a way that a repetition does no harm.
+    fn function(&mut self, words: &[&[u8]]) -> Result<()> {
+        let libraries = match words {
+            [_, load, .., code] if is(load, "LOAD") => vec![code.to_vec()],
+            [_, restore, payload, policy @ ..] if is(restore, "RESTORE") => {
+                if policy.iter().any(|word| is(word, "FLUSH")) {
+                    self.at_all_masters(&[b"FUNCTION", b"FLUSH"])?;
+                }
+                libraries_of_dump(payload).context("the payload of FUNCTION RESTORE cannot be read")?
+            }
+            _ => return self.at_all_masters(words),
+        };
+        libraries.iter().try_for_each(|code| self.at_all_masters(&[b"FUNCTION", b"LOAD", b"REPLACE", code]))
+    }
+}
+
+/// Redis before 7 passes on times to live as its clients gave them. They are counted from now, as its
+/// replicas do. `None`: the command has no such time.
+fn with_absolute_time(id: CommandId, words: &[&[u8]], now_ms: impl Fn() -> u64) -> Option<Vec<Vec<u8>>> {
+    use CommandId as C;
+    let at = |time: &[u8], unit_ms: i64| {
+        Some(parse_i64(time)?.saturating_mul(unit_ms).saturating_add_unsigned(now_ms()).to_string())
+    };
+    let unit_ms = if matches!(id, C::Expire | C::Setex) { 1000 } else { 1 };
+    let owned = |parts: &[&[&[u8]]]| Some(parts.concat().into_iter().map(<[u8]>::to_vec).collect());
+    match (id, words) {
+        (C::Expire | C::Pexpire, [_, key, time, ..]) => {
+            owned(&[&[b"PEXPIREAT", key, at(time, unit_ms)?.as_bytes()]])
+        }
+        (C::Setex | C::Psetex, [_, key, time, value]) => {
+            owned(&[&[b"SET", key, value, b"PXAT", at(time, unit_ms)?.as_bytes()]])
+        }
+        (C::Set, _) => {
+            let index =
+                (3..words.len() - 1).find(|&index| is(words[index], "EX") || is(words[index], "PX"))?;
+            let time = at(words[index + 1], if is(words[index], "EX") { 1000 } else { 1 })?;
+            owned(&[&words[..index], &[b"PXAT", time.as_bytes()], &words[index + 2..]])
+        }
+        (C::Restore | C::RestoreAsking, [_, key, time, rest @ ..])
+            if *time != b"0" && !rest[1..].iter().any(|word| is(word, "ABSTTL")) =>
+        {
+            owned(&[&[b"RESTORE", key, at(time, 1)?.as_bytes()], rest, &[b"ABSTTL"]])
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_to_live_become_points_in_time() {
+        for (command, expected) in [
+            ("EXPIRE k 2", Some("PEXPIREAT k 7000")),
+            ("PSETEX k 2 v", Some("SET k v PXAT 5002")),
+            ("SET k EX NX EX 1 GET", Some("SET k EX NX PXAT 6000 GET")),
+            ("RESTORE k 9 x REPLACE", Some("RESTORE k 5009 x REPLACE ABSTTL")),
+            ("RESTORE k 9 x ABSTTL", None),
+            ("SET k PX PXAT 9", None),
+        ] {
+            let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+            let changed = with_absolute_time(resolve(&words).unwrap().0, &words, || 5000);
+            assert_eq!(
+                changed.map(|words| words.join(&b' ')).as_deref(),
+                expected.map(str::as_bytes),
+                "{command}"
+            );
+        }
+    }
+}

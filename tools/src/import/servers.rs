@@ -1,0 +1,198 @@
+//! The servers at one side of an import, as `--from` or `--to` names them, and which of them has which slots.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use holdfast_ids::{SLOT_COUNT, SlotId};
+use parking_lot::Mutex;
+
+use crate::login::Login;
+use crate::nodes::{NodeClient, address_text, parse_address};
+
+/// For so long one server is waited for while others could say the same.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A lone server, the master that Sentinels know by a name, or a cluster.
+pub(super) struct Servers {
+    /// As the operator has named them, without user and password.
+    pub name: String,
+    pub login: Login,
+    /// The master's name, and the login at the Sentinels.
+    sentinels: Option<(String, Login)>,
+    /// Those that can be asked, the one that has answered last first.
+    known: Mutex<Vec<String>>,
+}
+
+/// Who has the keys now.
+#[derive(Clone, Debug)]
+pub(super) struct Layout {
+    /// The addresses of the masters, in the order of their first slots. So a shard keeps its index in a
+    /// failover.
+    pub masters: Vec<String>,
+    /// For each slot, the index of its master.
+    pub owners: Vec<u16>,
+    pub is_cluster: bool,
+}
+
+impl Layout {
+    /// The index of this key's master.
+    pub fn owner(&self, key: &[u8]) -> usize {
+        self.owners[SlotId::of_key(key).index()].into()
+    }
+}
+
+/// The databases that have keys, with the fields of their line in INFO keyspace.
+pub(super) fn keyspace(node: &mut NodeClient) -> Result<BTreeMap<u64, BTreeMap<String, u64>>> {
+    let figure = |pair: &str| {
+        pair.split_once('=').and_then(|(name, count)| Some((name.to_owned(), count.parse().ok()?)))
+    };
+    let database = |(name, line): (String, String)| {
+        Some((name.strip_prefix("db")?.parse().ok()?, line.split(',').filter_map(figure).collect()))
+    };
+    Ok(node.fields(&["INFO", "keyspace"])?.into_iter().filter_map(database).collect())
+}
+
+impl Servers {
+    /// Reads `HOST:PORT`, `redis://[USER[:PASSWORD]@]HOST[:PORT]`, the same with `rediss`, or
+    /// `sentinel://[USER[:PASSWORD]@]HOST:PORT,…/NAME`. The user and the password are those at the data
+    /// servers.
+    pub fn parse(text: &str, mut login: Login, sentinel_password: Option<&str>) -> Result<Self> {
+        let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
+        let (who, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (user, password) = who.split_once(':').unwrap_or((who, ""));
+        let decoded = |text: &str| {
+            (!text.is_empty())
+                .then(|| percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned())
+        };
+        (login.user, login.password) = (decoded(user).or(login.user), decoded(password).or(login.password));
+        login.tls |= scheme == "rediss";
+        let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let sentinels = match (scheme, path) {
+            ("sentinel", "") => {
+                bail!("sentinel://{hosts} lacks the master's name: sentinel://HOST:PORT,…/NAME")
+            }
+            ("sentinel", name) => Some((
+                name.to_owned(),
+                Login { user: None, password: sentinel_password.map(str::to_owned), ..login.clone() },
+            )),
+            ("" | "redis" | "rediss", "") => None,
+            ("redis" | "rediss", _) => {
+                bail!("{scheme}://{rest} names a database, but all are copied: leave out /{path}")
+            }
+            ("", _) => bail!("there is no file or directory {text}, and it is not HOST:PORT"),
+            _ => bail!("{scheme}:// is not known: use redis://, rediss:// or sentinel://"),
+        };
+        let with_port = |host: &str| match parse_address(host) {
+            Ok(_) => Ok(host.to_owned()),
+            Err(error) if scheme.is_empty() => Err(error),
+            Err(_) => Ok(format!("{host}:{}", if sentinels.is_some() { 26379 } else { 6379 })),
+        };
+        let known = hosts.split(',').map(with_port).collect::<Result<Vec<_>>>()?;
+        let name = if sentinels.is_some() { format!("sentinel://{rest}") } else { known.join(",") };
+        Ok(Self { name, login, sentinels, known: Mutex::new(known) })
+    }
+
+    /// Whether Sentinels choose the master.
+    pub fn has_sentinels(&self) -> bool {
+        self.sentinels.is_some()
+    }
+
+    /// The server that was named, or the master that the Sentinels name.
+    pub fn first(&self) -> Result<String> {
+        match self.has_sentinels() {
+            true => Ok(self.layout()?.masters.remove(0)),
+            false => Ok(self.known.lock()[0].clone()),
+        }
+    }
+
+    /// A connection to one of them.
+    pub fn connect(&self, address: &str) -> Result<NodeClient> {
+        let (host, port) = parse_address(address)?;
+        NodeClient::connect(&host, port, &self.login)
+    }
+
+    /// Asks one after the other until one knows a living master for each slot.
+    pub fn layout(&self) -> Result<Layout> {
+        let mut first_error = None;
+        let known = self.known.lock().clone();
+        for (index, address) in known.iter().enumerate() {
+            match self.ask(address) {
+                Ok((layout, others)) => {
+                    let mut all = self.known.lock();
+                    *all = if others.is_empty() { known.clone() } else { others };
+                    all.retain(|other| *other != known[index]);
+                    all.insert(0, address.clone());
+                    return Ok(layout);
+                }
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        Err(first_error.unwrap_or_else(|| anyhow!("no server is named")))
+    }
+
+    /// The layout as this server knows it, and all nodes if it is in a cluster.
+    fn ask(&self, address: &str) -> Result<(Layout, Vec<String>)> {
+        let (host, port) = parse_address(address)?;
+        let alone = |master| {
+            Ok((
+                Layout { masters: vec![master], owners: vec![0; SLOT_COUNT.into()], is_cluster: false },
+                Vec::new(),
+            ))
+        };
+        if let Some((name, login)) = &self.sentinels {
+            let mut sentinel = NodeClient::connect_within(LOOK_TIMEOUT, &host, port, login)?;
+            let master: Option<(String, u16)> = sentinel
+                .call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", name])
+                .context("a Sentinel's password is given in HOLDFAST_SENTINEL_PASSWORD")?;
+            let (host, port) =
+                master.with_context(|| format!("the Sentinel {address} knows no master called {name}"))?;
+            return alone(address_text(&host, port));
+        }
+        let mut node = NodeClient::connect_within(LOOK_TIMEOUT, &host, port, &self.login)?;
+        if !node.is_in_cluster_mode()? {
+            let info = node.fields(&["INFO", "replication"])?;
+            let master =
+                info.get("master_host").zip(info.get("master_port").and_then(|port| port.parse().ok()));
+            return alone(master.map_or(address.to_owned(), |(host, port)| address_text(host, port)));
+        }
+        let nodes = node.cluster_nodes()?;
+        let mut masters: Vec<_> = nodes.iter().map(|node| (node.slot_numbers(), node)).collect();
+        masters.retain(|(slots, _)| !slots.is_empty());
+        masters.sort_by_key(|(slots, _)| slots[0]);
+        let mut owners = vec![u16::MAX; SLOT_COUNT.into()];
+        for (index, (slots, master)) in masters.iter().enumerate() {
+            ensure!(
+                !master.has("fail") && !master.has("fail?"),
+                "the master {} has failed, says {address}",
+                master.address()
+            );
+            slots.iter().for_each(|slot| owners[usize::from(slot % SLOT_COUNT)] = index as u16);
+        }
+        ensure!(!owners.contains(&u16::MAX), "not all slots have a master, says {address}");
+        let masters = masters.iter().map(|(_, master)| master.address()).collect();
+        Ok((Layout { masters, owners, is_cluster: true }, nodes.iter().map(|node| node.address()).collect()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_give_addresses_users_and_tls_and_no_password_is_in_the_name() {
+        let parsed = |text| Servers::parse(text, Login::default(), None);
+        let one = parsed("rediss://mover:a%40b@example.org").unwrap();
+        assert_eq!(
+            (&*one.name, one.login.auth_command()),
+            ("example.org:6379", Some(vec!["AUTH", "mover", "a@b"]))
+        );
+        assert!(one.login.uses_tls() && !one.has_sentinels());
+        let watched = parsed("sentinel://:secret@a:1,[::1]:2,b/main").unwrap();
+        assert_eq!(*watched.known.lock(), ["a:1", "[::1]:2", "b:26379"]);
+        assert_eq!(watched.name, "sentinel://a:1,[::1]:2,b/main");
+        for wrong in ["7000", "http://a:1", "redis://a:1/3", "sentinel://a:1", "/no/dump.rdb"] {
+            assert!(parsed(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! A command of a lone source whose keys are at several masters of the target. It becomes steps for one
+//! master each. The destination's master comes first, and the others wait for it. So after a crash between
+//! two steps the keys that it reads are still as the source had them.
+
+use anyhow::{Result, bail};
+use holdfast_server::command_table::CommandId;
+use holdfast_server::command_table::arguments::is;
+use redis::Value;
+
+use super::batches::Batches;
+
+/// Adds the steps for a command that has its keys at these indexes.
+pub(super) fn spread(batches: &mut Batches, id: CommandId, words: &[&[u8]], keys: &[usize]) -> Result<()> {
+    use CommandId as C;
+    let target = batches.target.clone();
+    let mut at_key = |words: &[&[u8]]| batches.step(target.layout.owner(words[1]), words);
+    match id {
+        C::Del | C::Unlink => keys.iter().for_each(|&key| at_key(&[b"UNLINK", words[key]])),
+        // The source passes a command on only if its condition has held.
+        C::Mset | C::Msetnx | C::Msetex => {
+            let options =
+                words[keys[keys.len() - 1] + 2..].iter().filter(|word| !is(word, "NX") && !is(word, "XX"));
+            for &key in keys {
+                at_key(
+                    &[b"SET", words[key], words[key + 1]]
+                        .into_iter()
+                        .chain(options.clone().copied())
+                        .collect::<Vec<_>>(),
+                );
+            }
+        }
+        C::Smove => {
+            at_key(&[b"SADD", words[2], words[3]]);
+            at_key(&[b"SREM", words[1], words[3]]);
+        }
+        C::Lmove | C::Rpoplpush => {
+            let is_left = |index: usize, otherwise| words.get(index).map_or(otherwise, |end| is(end, "LEFT"));
+            move_element(batches, words[1], words[2], is_left(3, false), is_left(4, true))?;
+        }
+        C::Rename | C::Renamenx => {
+            run_at(batches, words, keys, 2)?;
+            batches.step(target.layout.owner(words[1]), &[b"UNLINK", words[1]]);
+        }
+        C::Copy | C::Bitop => run_at(batches, words, keys, 2)?,
+        C::Sort | C::Georadius | C::Georadiusbymember => run_at(batches, words, keys, keys[keys.len() - 1])?,
+        C::Sunionstore
+        | C::Sinterstore
+        | C::Sdiffstore
+        | C::Zunionstore
+        | C::Zinterstore
+        | C::Zdiffstore
+        | C::Zrangestore
+        | C::Geosearchstore
+        | C::Pfmerge => run_at(batches, words, keys, 1)?,
+        _ => bail!(
+            "'{}' has keys at several masters of the target, such as \"{}\"",
+            id.spec().name,
+            words[keys[0]].escape_ascii()
+        ),
+    }
+    Ok(())
+}
+
+fn move_element(
+    batches: &mut Batches,
+    from: &[u8],
+    to: &[u8],
+    takes_left: bool,
+    puts_left: bool,
+) -> Result<()> {
+    let (source, home) = (batches.target.layout.owner(from), batches.target.layout.owner(to));
+    if batches.is_due(home) {
+        let found = batches.read(source, &[&[b"LINDEX", from, if takes_left { b"0" } else { b"-1" }]])?;
+        let [Value::BulkString(element)] = &found[..] else {
+            bail!("the source has moved an element of \"{}\", and the target has none", from.escape_ascii());
+        };
+        batches.add(home, &[if puts_left { b"LPUSH" } else { b"RPUSH" }, to, element]);
+    }
+    batches.next_step();
+    batches.settle(home)?;
+    batches.step(source, &[if takes_left { b"LPOP" } else { b"RPOP" }, from]);
+    Ok(())
+}
+
+/// Runs the command at the master of the key that it writes, with copies of the keys that are elsewhere. The
+/// copies are made and deleted in the same batch, so no client sees them.
+fn run_at(batches: &mut Batches, words: &[&[u8]], keys: &[usize], destination: usize) -> Result<()> {
+    let target = batches.target.clone();
+    let home = target.layout.owner(words[destination]);
+    if batches.is_due(home) {
+        let elsewhere: Vec<usize> =
+            keys.iter().copied().filter(|&key| target.layout.owner(words[key]) != home).collect();
+        let names = (0u64..).map(|number| format!("holdfast:{}:{number}", target.run).into_bytes());
+        let names: Vec<Vec<u8>> =
+            names.filter(|name| target.layout.owner(name) == home).take(elsewhere.len()).collect();
+        let mut changed = words.to_vec();
+        for (&index, name) in elsewhere.iter().zip(&names) {
+            let key = std::mem::replace(&mut changed[index], name);
+            let found = batches.read(target.layout.owner(key), &[&[b"DUMP", key], &[b"PEXPIRETIME", key]])?;
+            if let [Value::BulkString(payload), Value::Int(at_ms)] = &found[..] {
+                batches
+                    .add(home, &[b"RESTORE", name, at_ms.max(&0).to_string().as_bytes(), payload, b"ABSTTL"]);
+            }
+        }
+        batches.add(home, &changed);
+        names.iter().for_each(|name| batches.add(home, &[b"UNLINK", name]));
+    }
+    batches.next_step();
+    batches.settle(home)
+}

@@ -1,0 +1,223 @@
+//! The switch: the source stops taking writes, and the target begins to.
+//!
+//! | step | if the process ends here |
+//! |---|---|
+//! | 1. the fence is noted at the target, and raised at the source's replicas | the next run, or `--cancel`, lifts it |
+//! | 2. the source's writers are paused; the target catches up; both are compared | the pause ends by itself |
+//! | 3. the fence is raised at the masters; the target catches up with what may have slipped through | as 1; until then nobody writes |
+//! | 4. the target's first master is opened: this decides | the next run opens the others |
+//! | 5. the others are opened, the hook runs, the source's clients are disconnected | |
+
+use std::process::Command;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+
+use super::compare::Comparison;
+use super::fence::{self, Fence};
+use super::live::{Live, moves_slots};
+use super::servers::Servers;
+use super::target::Target;
+use crate::nodes::{NodeClient, parse_address};
+
+/// The pause is asked for this much longer than it may last, for the fence and the hook.
+const PAUSE_MARGIN: Duration = Duration::from_secs(4);
+
+/// How the operator wants the switch.
+#[derive(Clone)]
+pub(super) struct Terms {
+    pub max_pause: Duration,
+    pub hook: Option<String>,
+    pub keeps_source: bool,
+    /// Nothing is left out, so both sides must have the same number of keys.
+    pub counts_keys: bool,
+}
+
+/// How an attempt has ended.
+pub(super) enum Outcome {
+    /// What to tell the operator, and what has failed after the switch.
+    Switched(Vec<String>, Result<()>),
+    /// Everything is as before, for this reason.
+    Undone(String),
+}
+
+/// One attempt.
+pub(super) struct Switch<'s> {
+    pub source: &'s Servers,
+    pub target: &'s Arc<Target>,
+    pub live: &'s Live,
+    pub terms: &'s Terms,
+}
+
+impl Switch<'_> {
+    /// # Errors
+    /// When it is not known whether the target has been opened, or the source could not be opened again.
+    pub fn attempt(&self, comparison: &mut Comparison) -> Result<Outcome> {
+        let (layout, run) = (&self.live.layout, &self.target.run);
+        let planned =
+            Fence::plan(self.source, layout).and_then(|fence| Ok((fence, comparison.sample(layout)?)));
+        let (mut fence, sample) = match planned {
+            Ok(planned) => planned,
+            Err(error) => return Ok(Outcome::Undone(format!("{error:#}"))),
+        };
+        let mut masters = self.target.masters();
+        // Connected now, so that the pause is short.
+        masters.iter_mut().try_for_each(|master| master.change(&["STATE"]).map(drop))?;
+        ensure!(
+            masters[0].note(run, fence::LANE, "", &fence.note)?,
+            "the target has the note of another fence"
+        );
+        let mut paused = Instant::now();
+        let prepared = (|| {
+            fence.raise(false)?;
+            paused = Instant::now();
+            let (deadline, pause_ms) = (
+                paused + self.terms.max_pause,
+                (self.terms.max_pause + PAUSE_MARGIN).as_millis().to_string(),
+            );
+            fence
+                .masters
+                .iter_mut()
+                .try_for_each(|master| master.call(&["CLIENT", "PAUSE", &pause_ms, "WRITE"]))?;
+            self.catch_up(&mut fence.masters, deadline)?;
+            let found = comparison.at_rest(layout, &sample, self.terms.counts_keys, deadline)?;
+            fence.raise(true)?;
+            self.check_masters(&mut fence)?;
+            self.catch_up(&mut fence.masters, deadline)?;
+            ensure!(Instant::now() < deadline, "it takes longer than --max-pause");
+            Ok(found)
+        })();
+        let found = match prepared {
+            Ok(found) => found,
+            Err(error) => {
+                fence::lift(self.source, &fence.note)
+                    .with_context(|| format!("the switch has failed ({error:#})"))?;
+                masters[0].note(run, fence::LANE, &fence.note, "")?;
+                return Ok(Outcome::Undone(format!("{error:#}")));
+            }
+        };
+        let summary = format!("{:.2} s without writes. {found}", paused.elapsed().as_secs_f64());
+        for (index, master) in masters.iter_mut().enumerate() {
+            let Err(error) = master.change(&["END", run, &summary]) else { continue };
+            if index == 0 && master.change(&["STATE"]).is_ok_and(|state| state.get("phase") == "cancelled") {
+                fence::lift(self.source, &fence.note)?;
+                return Err(error);
+            }
+            bail!(
+                "the switch was broken off, and the source takes no writes: {error:#}. Run the same command again"
+            );
+        }
+        let hooked = run_hook(self.terms, self.source, self.target);
+        let mut lines =
+            vec![format!("switched: {:.2} s without writes. {found}", paused.elapsed().as_secs_f64())];
+        let left = leave_source(self.terms, self.source, self.target, &mut fence.masters, &fence.note);
+        lines.extend(left.as_ref().ok().cloned());
+        lines.extend(
+            fence
+                .warnings
+                .into_iter()
+                .filter(|_| !self.terms.keeps_source)
+                .map(|warning| format!("warning: {warning}")),
+        );
+        Ok(Outcome::Switched(lines, hooked.and(left.map(drop))))
+    }
+
+    /// Waits until the target has all that these masters have now.
+    fn catch_up(&self, masters: &mut [NodeClient], deadline: Instant) -> Result<()> {
+        for (index, master) in masters.iter_mut().enumerate() {
+            let info = master.fields(&["INFO", "replication"])?;
+            let offset: u64 =
+                info.get("master_repl_offset").context("the source reports no offset")?.parse()?;
+            let is_followed = info.get("master_replid") == Some(&self.live.statuses()[index].id);
+            ensure!(
+                is_followed && info.get("role").is_some_and(|role| role == "master"),
+                "{} has another role now",
+                master.address
+            );
+            while self.live.statuses()[index].applied < Some(offset) {
+                ensure!(Instant::now() < deadline, "the target has not caught up within --max-pause");
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that no server has taken writes that the lanes do not bring. From now on none can.
+    fn check_masters(&self, fence: &mut Fence) -> Result<()> {
+        let (before, now) = (&self.live.layout, self.source.layout()?);
+        ensure!(
+            now.masters == before.masters && now.owners == before.owners,
+            "the source has other masters now"
+        );
+        for replica in &mut fence.replicas {
+            let is_replica = replica.fields(&["INFO", "replication"])?.contains_key("master_host");
+            ensure!(is_replica, "{} has become a master", replica.address);
+        }
+        for master in fence.masters.iter_mut().filter(|_| now.is_cluster) {
+            ensure!(!moves_slots(master)?, "slots move at the source");
+        }
+        Ok(())
+    }
+}
+
+/// Runs `--on-switch`.
+pub(super) fn run_hook(terms: &Terms, source: &Servers, target: &Target) -> Result<()> {
+    let Some(hook) = &terms.hook else { return Ok(()) };
+    let mut shell = Command::new("sh");
+    shell.args(["-c", hook]).env("HOLDFAST_FROM", &source.name).env("HOLDFAST_TO", &target.servers.name);
+    let status = shell.status().context("--on-switch could not be started")?;
+    ensure!(
+        status.success(),
+        "the switch is done, but --on-switch has failed ({status}): send the clients to the target by hand"
+    );
+    Ok(())
+}
+
+/// Disconnects the source's clients, so that they look for their server anew, and has the source follow the
+/// target if that is wanted. Returns what the source is now.
+pub(super) fn leave_source(
+    terms: &Terms,
+    source: &Servers,
+    target: &Target,
+    masters: &mut [NodeClient],
+    note: &str,
+) -> Result<String> {
+    let left = (|| {
+        for master in &mut *masters {
+            master.call::<()>(&["CLIENT", "UNPAUSE"])?;
+            ["normal", "pubsub"]
+                .iter()
+                .try_for_each(|kind| master.call::<()>(&["CLIENT", "KILL", "TYPE", kind]))?;
+        }
+        let (true, [master]) = (terms.keeps_source, masters) else {
+            return Ok(
+                "the source refuses writes (min-replicas-to-write 100000), and may be stopped".to_owned()
+            );
+        };
+        let (login, (host, port)) = (&target.servers.login, parse_address(&target.layout.masters[0])?);
+        for (name, value) in [("masteruser", &login.user), ("masterauth", &login.password)] {
+            master.call_with::<()>(
+                &["CONFIG", "SET", name],
+                &[value.as_deref().unwrap_or_default().as_bytes()],
+            )?;
+        }
+        // A server that was built without TLS does not know the setting.
+        let tls = master.call::<()>(&[
+            "CONFIG",
+            "SET",
+            "tls-replication",
+            if login.uses_tls() { "yes" } else { "no" },
+        ]);
+        tls.or_else(|error| if login.uses_tls() { Err(error) } else { Ok(()) })?;
+        master.call::<()>(&["REPLICAOF", &host, &port.to_string()])?;
+        fence::lift(source, note)?;
+        Ok(format!(
+            "{} is a replica of the target now. The way back: stop the writers, then REPLICAOF NO ONE there",
+            master.address
+        ))
+    })();
+    left.map_err(|error: anyhow::Error| {
+        error.context("the switch is done, and the source refuses writes, but")
+    })
+}

@@ -1,0 +1,203 @@
+//! The masters that an import fills with HF.FILL (`server/src/fill.rs`). Each request may be repeated, so it
+//! is sent again, to whichever node leads the shard then, until one answers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, bail, ensure};
+use holdfast_server::resp::as_client::write_request;
+use parking_lot::Mutex;
+use redis::Value;
+
+use super::connections::text_of;
+use super::servers::{Layout, Servers};
+use crate::nodes::NodeClient;
+
+/// For so long a shard may be without a master.
+const PATIENCE: Duration = Duration::from_secs(120);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+const PAUSE: Duration = Duration::from_millis(50);
+/// Errors after which the same request may succeed.
+const PASSING: [&str; 7] =
+    ["MOVED", "READONLY", "CLUSTERDOWN", "TRYAGAIN", "LOADING", "NOREPLICAS", "MISCONF"];
+
+/// What the target has cannot be continued, for this reason. It is emptied, and the copy begins again.
+#[derive(Debug)]
+pub(super) struct StartOver(pub String);
+
+impl std::fmt::Display for StartOver {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for StartOver {}
+
+/// A text that no other process, and no other call, has.
+pub(super) fn unique() -> String {
+    use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+    format!("{:016x}", RandomState::new().build_hasher().finish())
+}
+
+/// What a master knows of the import.
+#[derive(Clone, Default, Debug)]
+pub(super) struct State(BTreeMap<String, String>);
+
+impl State {
+    /// A field; empty if it is missing.
+    pub fn get(&self, field: &str) -> &str {
+        self.0.get(field).map_or("", String::as_str)
+    }
+
+    /// How far a lane has come.
+    pub fn at(&self, lane: &str) -> &str {
+        self.get(&format!("at {lane}"))
+    }
+
+    /// Whether the master is being filled.
+    pub fn is_closed(&self) -> bool {
+        matches!(self.get("phase"), "filling" | "broken")
+    }
+
+    /// Whether no lane has begun.
+    pub fn is_new(&self) -> bool {
+        self.get("phase") == "filling" && !self.0.keys().any(|field| field.starts_with("at "))
+    }
+}
+
+/// The target of one process.
+pub(super) struct Target {
+    pub servers: Servers,
+    /// As it was at the beginning. Its slots stay; its addresses may change.
+    pub layout: Layout,
+    /// Names this process at the masters.
+    pub run: String,
+    /// Why a request is being repeated.
+    pub trouble: Mutex<Option<String>>,
+}
+
+impl Target {
+    pub fn new(servers: Servers) -> Result<Arc<Self>> {
+        Ok(Arc::new(Self { layout: servers.layout()?, servers, run: unique(), trouble: Mutex::default() }))
+    }
+
+    /// A new connection for each shard.
+    pub fn masters(self: &Arc<Self>) -> Vec<Master> {
+        let master = |index| Master { target: self.clone(), index, client: None, unanswered: None };
+        (0..self.layout.masters.len()).map(master).collect()
+    }
+
+    /// Closes all masters to writers, or takes over from an earlier process. Returns their states.
+    pub fn begin(self: &Arc<Self>, source: &str) -> Result<Vec<State>> {
+        let (mut masters, mut states) = (self.masters(), Vec::<State>::new());
+        for index in 0..masters.len() {
+            match masters[index].change(&["BEGIN", &self.run, source]) {
+                Ok(state) => states.push(state),
+                Err(error) => {
+                    let mut begun = masters.iter_mut().zip(&states).filter(|(_, state)| state.is_new());
+                    begun.try_for_each(|(master, _)| master.change(&["CANCEL"]).map(drop))?;
+                    bail!("{error}. Nothing was changed");
+                }
+            }
+        }
+        Ok(states)
+    }
+
+    /// Sends the same to all masters. The first one decides between a switch and `--cancel`.
+    pub fn change_all(self: &Arc<Self>, words: &[&str]) -> Result<Vec<State>> {
+        self.masters().iter_mut().map(|master| master.change(words)).collect()
+    }
+}
+
+/// The connection to one shard's master.
+pub(super) struct Master {
+    target: Arc<Target>,
+    index: usize,
+    client: Option<NodeClient>,
+    unanswered: Option<Vec<u8>>,
+}
+
+impl Master {
+    /// Sends a request, after the answer to the one before.
+    pub fn send(&mut self, request: Vec<u8>) -> Result<()> {
+        self.answer()?;
+        self.client.take_if(|client| client.send(&request).is_err());
+        self.unanswered = Some(request);
+        Ok(())
+    }
+
+    /// Waits for the answer to the last request; nil when it was taken before.
+    pub fn answer(&mut self) -> Result<Value> {
+        let Some(request) = self.unanswered.take() else { return Ok(Value::Nil) };
+        let (began, mut has_failed) = (Instant::now(), false);
+        loop {
+            let why = match self.receive(&request) {
+                Ok((Value::ServerError(error), address)) => {
+                    let text = format!("{address}: {}", text_of(&error));
+                    ensure!(error.code() != "STALE", StartOver(text));
+                    let hint = match text.contains("DB index") || text.contains("SELECT") {
+                        true => {
+                            " (`databases` says how many a node has, `cluster-databases` how many a cluster has)"
+                        }
+                        false => "",
+                    };
+                    ensure!(PASSING.contains(&error.code()), "{text}{hint}");
+                    anyhow!(text)
+                }
+                Ok((answer, _)) => {
+                    self.target.trouble.lock().take_if(|_| has_failed);
+                    return Ok(answer);
+                }
+                Err(error) => error,
+            };
+            (self.client, has_failed) = (None, true);
+            ensure!(
+                began.elapsed() < PATIENCE,
+                "the target has taken nothing for {} s: {why:#}",
+                PATIENCE.as_secs()
+            );
+            *self.target.trouble.lock() = Some(format!("{why:#}"));
+            std::thread::sleep(PAUSE);
+        }
+    }
+
+    fn receive(&mut self, request: &[u8]) -> Result<(Value, &str)> {
+        let client = match self.client.take() {
+            Some(client) => client,
+            None => {
+                let layout = self.target.servers.layout()?;
+                ensure!(
+                    layout.owners == self.target.layout.owners,
+                    "its masters have other slots than at the beginning"
+                );
+                let mut client = self.target.servers.connect(&layout.masters[self.index])?;
+                client.set_answer_timeout(ANSWER_TIMEOUT)?;
+                client.send(request)?;
+                client
+            }
+        };
+        let client = self.client.insert(client);
+        Ok((client.receive()?, &client.address))
+    }
+
+    fn call(&mut self, words: &[&str]) -> Result<Value> {
+        let mut request = Vec::new();
+        write_request(&mut request, &[&["HF.FILL"], words].concat());
+        self.send(request)?;
+        self.answer()
+    }
+
+    /// Sends a subcommand that answers with the state.
+    pub fn change(&mut self, words: &[&str]) -> Result<State> {
+        Ok(State(redis::from_redis_value(self.call(words)?)?))
+    }
+
+    /// Moves a lane that has no commands. `false`: it was not at `from`.
+    pub fn note(&mut self, run: &str, lane: &str, from: &str, to: &str) -> Result<bool> {
+        match self.call(&["APPLY", run, lane, from, to]) {
+            Err(error) if error.is::<StartOver>() => Ok(false),
+            done => done.map(|_| true),
+        }
+    }
+}
