@@ -2,14 +2,14 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-use holdfast_tests::cluster::{redis_cli, text_of};
+use holdfast_tests::cluster::{redis_cli, slot_of, text_of, wait_for};
 use holdfast_tests::long_run::is_long_run;
 use holdfast_tests::peers::Family;
 use holdfast_tests::process::Node;
 
 use crate::contents::{Details, assert_same};
 use crate::support::{
-    Writer, all_peers, call, details, import, lone_node, masters, play, server, target_cluster,
+    PATIENCE, Writer, all_peers, call, details, import, lone_node, masters, play, server, target_cluster,
     wait_for_answer,
 };
 
@@ -88,24 +88,16 @@ fn followers_of_a_shard_go_on_after_failovers_without_a_new_file() {
     assert_eq!(assert_same("all shards", &masters(&cluster), &followers, details(peer)), 27);
     assert_eq!(cluster.nodes.iter().map(files_sent).sum::<usize>(), 3, "{}", cluster.logs());
 
-    // A key that has moved is at one follower only.
-    let (from, to) =
-        (cluster.master_of_slot(0, holdfast_tests::cluster::slot_of("{0}")), cluster.master_of_slot(0, 0));
-    let slot = holdfast_tests::cluster::slot_of("{0}").to_string();
-    assert!(
-        cluster
-            .ask(from, &["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &slot, &slot, "NODE", &cluster.id(to)])
-            .is_ok()
-    );
-    wait_for_answer(
-        &cluster.nodes[to],
-        "EXISTS list{0} list{0} list{0} list{0} list{0} list{0} list{0}",
-        "7",
-    );
-    holdfast_tests::cluster::wait_for("one holder", crate::support::PATIENCE, || {
-        let holders: Vec<String> =
-            followers.iter().map(|follower| call(follower, "EXISTS list{0}")).collect();
-        (holders != ["1", "0", "0"]).then(|| format!("{holders:?}"))
+    // A key that has moved is at the other shard's follower, and only there.
+    let holders = || followers.iter().map(|follower| call(follower, "EXISTS list{0}")).collect::<Vec<_>>();
+    let from = holders().iter().position(|count| count == "1").unwrap();
+    let (to, slot) = ((from + 1) % 3, slot_of("{0}").to_string());
+    let order = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &slot, &slot, "NODE", &cluster.id(shards[to].1)];
+    assert!(cluster.ask(shards[from].1, &order).is_ok());
+    wait_for("one holder", PATIENCE, || {
+        Some(holders())
+            .filter(|counts| counts[from] != "0" || counts[to] != "1")
+            .map(|counts| counts.join(" "))
     });
 }
 

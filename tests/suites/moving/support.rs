@@ -100,7 +100,11 @@ pub fn play(node: &Node, peer: &Peer, seed: u64, left_out: &[&str]) {
         let calls = if let Step::Script { calls, .. } = &step { calls.clone() } else { vec![step.request()] };
         let is_left_out = |words: &Vec<Vec<u8>>| {
             let text = format!("{} ", shown(words).to_lowercase());
-            left_out.iter().chain(&["hello"]).any(|parts| parts.split('*').all(|part| text.contains(part)))
+            // Redis does not tell its replicas when a BITFIELD that fails has lengthened a string.
+            left_out
+                .iter()
+                .chain(&["hello", "bitfield*fail"])
+                .any(|parts| parts.split('*').all(|part| text.contains(part)))
         };
         if !calls.iter().any(is_left_out) {
             clients[client].call(&step.request());

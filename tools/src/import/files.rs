@@ -51,12 +51,16 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn replay_file(replay: &mut Replay, input: impl Read) -> Result<()> {
+fn replay_file(replay: &mut Replay, path: &Path, input: impl Read) -> Result<()> {
     let mut input = BufReader::with_capacity(256 << 10, input);
     let mut commands: Box<dyn Read> = match input.fill_buf()? {
         head if has_head(head) => {
             let mut file = FileReader::new(input)?;
             replay.load(&mut file, || true)?;
+            // Redis does not look further either. `redis-cli --rdb` leaves the end of an older, longer file.
+            if path.extension().is_some_and(|extension| extension == "rdb") {
+                return Ok(());
+            }
             Box::new(file.into_rest())
         }
         [] | [b'*' | b'#', ..] => Box::new(input),
@@ -93,8 +97,8 @@ pub(super) fn import(paths: &[&Path], target: &Arc<Target>, tally: &Arc<Tally>) 
         let share = if paths.len() == 1 { Share::All } else { Share::Some };
         let mut replay = Replay::new(Batches::new(target, lane, &[]), share, tally.clone());
         for (index, (file, path)) in files.iter().enumerate() {
+            replay_file(&mut replay, path, bar.wrap_read(file)).with_context(|| path.display().to_string())?;
             let path = path.display();
-            replay_file(&mut replay, bar.wrap_read(file)).with_context(|| path.to_string())?;
             if let bytes @ 1.. = replay.incomplete_bytes() {
                 ensure!(index + 1 == files.len(), "{path} ends within a command");
                 bar.suspend(|| print_line(format!("{path} ends within a command or a transaction: its last {bytes} bytes are left out, as Redis does")));
