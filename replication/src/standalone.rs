@@ -374,9 +374,12 @@ impl Driver {
 
     /// Whether no other node can have records of the log's epoch that this node lacks. Otherwise new records
     /// need a new epoch, or they would be mistaken for those. Replicas may have what this log has lost, and a
-    /// former master may have written more.
+    /// former master may have written more. So may a Redis server that follows, if this directory is a
+    /// backup.
     fn may_continue_epoch(&self) -> bool {
-        self.stream.member.is_trusted() && !self.store.directory().identity().has_followed
+        self.stream.member.is_trusted()
+            && !self.store.directory().identity().has_followed
+            && !self.store.slots().has_follower_notes()
     }
 
     fn refuse_writes(&self) {

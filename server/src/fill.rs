@@ -314,7 +314,11 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
     }
     // `false`: the batch was applied before, and the answer was lost.
     let is_due = |state: &State| {
-        check_run(state, run_name, commands.is_empty())?;
+        // After the switch the import still notes what it has done at the source.
+        if !(commands.is_empty() && field(state, "phase") == b"switched" && field(state, "run") == *run_name)
+        {
+            check_run(state, run_name, commands.is_empty())?;
+        }
         match state.get(&lane).map_or(&[][..], Vec::as_slice) {
             at if at == *from && state.len() < FIELDS_MAX => Ok(true),
             at if at == *to => Ok(false),
@@ -413,6 +417,18 @@ mod tests {
                 "{command}: {reply}"
             );
         }
+    }
+
+    #[test]
+    fn a_client_that_was_blocked_before_takes_nothing_and_commands_are_taken_as_redis_passes_them_on() {
+        let test = TestNode::standalone();
+        let (mut client, mut worker) = (test.client(), test.client());
+        let _blocked = worker.request("BLPOP jobs 0");
+        client.call("HF.FILL BEGIN run there");
+        client.call("HF.FILL APPLY run 0  a 3 RPUSH jobs a 8 XADD s IDMP p i 1-1 f v 10 XADD s MAXLEN = 1 LIMIT 100 2-1 f v");
+        assert_eq!([client.call("LLEN jobs"), client.call("XLEN s")], ["1", "1"]);
+        client.call("HF.FILL END run done");
+        assert_eq!(client.call("XADD s IDMP p i * f v"), "1-1");
     }
 
     #[test]

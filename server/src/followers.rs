@@ -17,6 +17,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_storage::FOLLOWER;
 use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::log::Log;
 use holdfast_storage::store::{NeededByReplicas, Store};
@@ -26,8 +27,6 @@ use tokio::sync::Semaphore;
 
 /// Raise this when `feed/commands.rs` makes other bytes of the same log. Followers then get a new file.
 const STREAM_VERSION: u8 = 1;
-/// The beginning of a note's key.
-pub const NOTE: &str = ":follower ";
 /// Most followers at a time, and most places that are kept for those that have left.
 pub const FOLLOWERS_MAX: usize = 16;
 
@@ -80,7 +79,7 @@ impl Place {
 pub fn notes(keys: &Keyspace) -> Vec<(String, Place)> {
     let mut found = Vec::new();
     keys.for_each(|key, value, _| {
-        if let (Some(id), ValueRef::String(text)) = (key.strip_prefix(NOTE.as_bytes()), value)
+        if let (Some(id), ValueRef::String(text)) = (key.strip_prefix(FOLLOWER.as_bytes()), value)
             && let Some(place) = Place::of_text(text.bytes(&mut itoa::Buffer::new()))
         {
             found.push((String::from_utf8_lossy(id).into_owned(), place));
@@ -134,11 +133,14 @@ pub struct Followers {
     known: Mutex<Known>,
     /// One file is made at a time.
     pub making_file: Arc<Semaphore>,
+    /// Why the last file was not made, and until when that is the answer, monotonic clock, ms. A follower
+    /// asks again at once, and an attempt may read all data before it fails.
+    pub failure: Mutex<(String, u64)>,
 }
 
 impl Default for Followers {
     fn default() -> Self {
-        Self { known: Mutex::default(), making_file: Arc::new(Semaphore::new(1)) }
+        Self { known: Mutex::default(), making_file: Arc::new(Semaphore::new(1)), failure: Mutex::default() }
     }
 }
 

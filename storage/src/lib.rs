@@ -64,4 +64,4 @@ mod samples;
 
 pub use deferred_free::{deferred_free_counts, reset_deferred_free_counts};
 pub use platform::allocator::Allocator;
-pub use slot_moves::{FILLING, MOVING, is_note};
+pub use slot_moves::{FILLING, FOLLOWER, MOVING, is_note};

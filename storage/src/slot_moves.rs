@@ -30,6 +30,9 @@ pub(crate) const TOKENS: &[u8] = b":tokens";
 /// Key of the note that an import fills the node (`server/src/fill.rs`). No slot moves meanwhile.
 pub const FILLING: &[u8] = b":filling";
 
+/// How the keys of notes about Redis servers that follow the shard begin (`server/src/followers.rs`).
+pub const FOLLOWER: &str = ":follower ";
+
 /// The value of the note [`MOVING`]. A shard's id is written as its 40 digits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum MoveNote {

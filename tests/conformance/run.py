@@ -34,7 +34,7 @@ ROOT = HERE.parent.parent
 FILES = """
     type/string type/incr bitops bitfield hyperloglog type/hash type/list type/list-2 type/list-3 type/set type/zset type/stream type/stream-cgroups
     sort geo dump expire scan keyspace multi scripting functions pubsub pubsubshard protocol querybuf info info-command introspection
-    introspection-2 slowlog latency-monitor limits lazyfree pause obuf-limits client-eviction networking wait other tracking
+    introspection-2 slowlog latency-monitor limits lazyfree pause obuf-limits client-eviction networking wait other tracking acl acl-v2
 """.split()
 # The tags behind the suite's own words for why it leaves a test out.
 TAGS = {
@@ -54,12 +54,20 @@ proc unusable_word {code} {
     foreach word {WORDS} { if {[regexp -- $word $code]} { return $word } }
 }
 """
+# The words of ACL's refusals in Redis 7.0, and those since 7.2, which holdfast has.
+REWORDED = [
+    (r"(NOPERM\*(?:key|channel))s", r"\1"),
+    (r"NOPERM this user has no permissions to access one of the keys used as arguments", "NOPERM No permissions to access a key"),
+    (r'assert_equal "This user has no', 'assert_match "User * has no'),
+    (r"hpuser on nopass resetchannels &foo \+@all\}", "hpuser on nopass sanitize-payload resetchannels &foo +@all}"),
+]
 ROUNDS = 60
 # A test without output for this long counts as hanging.
 PATIENCE_S = 150
 # Replaces redis-server where the suite looks for it. The suite waits for the line with the process id, and expects
 # that each start has the users of its files.
 STAND_IN = """#!/bin/sh
+case $1 in --*) exec '{binary}' server "$@";; esac
 file=$1; shift
 sed -i '/^unixsocket/d' "$file"
 echo " PID: $$"
@@ -138,6 +146,9 @@ def workplace(redis, binary, reasons):
     replace(place / "tests" / "unit" / "scripting.tcl", f"\n    r script debug sync\n{hello}{hello}", "\n")
     # A node has many threads. Some of them still run for a moment after SIGSTOP, and the suite's own function waits for that.
     replace(place / "tests" / "unit" / "wait.tcl", "exec kill -SIGSTOP", "pause_process")
+    for file in (place / "tests" / "unit").glob("acl*.tcl"):
+        for old, new in REWORDED:
+            file.write_text(re.sub(old, new, file.read_text()))
     (place / "src").mkdir()
     for program in ["redis-cli", "redis-benchmark"]:
         (place / "src" / program).symlink_to(shutil.which(program))

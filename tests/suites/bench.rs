@@ -72,7 +72,7 @@ fn the_cost_of_replicated_writes_is_measured_beside_redis_with_wait() {
 const PARTS: [&[&str]; 4] = [
     &["single", "pipelined", "workers", "always", "always-open", "always-reads"],
     &["in-sync", "memory", "large", "restart", "checkpoint", "replica"],
-    &["small", "growth", "idle", "applications", "partitioned"],
+    &["small", "growth", "idle", "applications", "partitioned", "import"],
     &["front"],
 ];
 

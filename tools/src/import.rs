@@ -101,16 +101,16 @@ pub struct ImportArguments {
     #[arg(long, conflicts_with_all = ["follow", "switch"], help_heading = LIVE)]
     cancel: bool,
     /// A shell command that sends the clients to the target; it runs when the target takes writes
-    #[arg(long, value_name = "CMD", requires = "follow", help_heading = LIVE)]
+    #[arg(long, value_name = "CMD", help_heading = LIVE)]
     on_switch: Option<String>,
-    /// A switch that would hold writes back for longer is undone
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_pause, requires = "follow", help_heading = LIVE)]
-    max_pause: Duration,
+    /// A switch that would hold writes back for longer is undone; default: 1s
+    #[arg(long, value_name = "TIME", value_parser = parse_pause, help_heading = LIVE)]
+    max_pause: Option<Duration>,
     /// After the switch from one server to one node, make that server a replica of the node
-    #[arg(long, requires = "follow", help_heading = LIVE)]
+    #[arg(long, help_heading = LIVE)]
     keep_source: bool,
     /// Where what the source sends waits for the target; default: the directory for temporary files
-    #[arg(long, value_name = "DIR", requires = "follow", help_heading = LIVE)]
+    #[arg(long, value_name = "DIR", help_heading = LIVE)]
     spool: Option<PathBuf>,
     #[command(flatten)]
     from_login: SourceLogin,
@@ -178,6 +178,14 @@ impl From<SourceLogin> for Login {
 /// When anything was not copied, or the switch was not made. The text says what state both sides are in.
 pub fn import(arguments: &ImportArguments) -> Result<()> {
     let ImportArguments { from, from_login, .. } = arguments;
+    let has_terms = arguments.max_pause.is_some()
+        || arguments.on_switch.is_some()
+        || arguments.keep_source
+        || arguments.spool.is_some();
+    ensure!(
+        arguments.follow || !has_terms,
+        "--max-pause, --on-switch, --keep-source and --spool belong to the import with --follow. Start it again with them; it goes on where it was"
+    );
     let to = Servers::parse(&arguments.to, arguments.login.clone(), None)?;
     let source =
         |name: &str| Servers::parse(name, from_login.clone().into(), from_login.sentinel_password.as_deref());
@@ -212,8 +220,11 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
         return copy_keys(arguments, &source, &to);
     }
     let (target, tally) = to_fill(to)?;
-    let (max_pause, hook, keeps_source) =
-        (arguments.max_pause, arguments.on_switch.clone(), arguments.keep_source);
+    let (max_pause, hook, keeps_source) = (
+        arguments.max_pause.unwrap_or(Duration::from_secs(1)),
+        arguments.on_switch.clone(),
+        arguments.keep_source,
+    );
     let terms = Terms { max_pause, hook, keeps_source, counts_keys: arguments.without.is_empty() };
     let spool = arguments.spool.clone().unwrap_or_else(std::env::temp_dir);
     tempfile::tempfile_in(&spool)

@@ -79,7 +79,8 @@ impl QueuedClient for QueueEntry {
     }
 
     fn serve(&self, data: &mut LockedSlots<'_>, key: &[u8]) -> Serving {
-        if self.has_lost_right(data.database()) {
+        // What an import brings is still at its source, so no client may take it here.
+        if self.has_lost_right(data.database()) || data.is_being_filled() {
             // The client runs its request again, and gets the refusal.
             self.blocked.recheck();
             return Serving::Gone;

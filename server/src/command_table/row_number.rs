@@ -26,6 +26,12 @@ impl RowNumber {
         Self(FIRST[id as usize] + position.map_or(0, |position| position as u16 + 1))
     }
 
+    /// The row of the command itself.
+    #[inline]
+    pub fn of_command(id: CommandId) -> Self {
+        Self(FIRST[id as usize])
+    }
+
     /// Number of rows.
     pub fn count() -> usize {
         usize::from(FIRST[CommandId::COUNT])

@@ -8,16 +8,18 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 
-use holdfast_storage::log::ReplyPoint;
+use holdfast_storage::log::{LogHealth, ReplyPoint};
 use holdfast_storage::number::parse_i64;
 
 use super::{Connection, disconnected};
+use crate::command_table::CommandId;
 use crate::command_table::arguments::is;
 use crate::feed::{Feed, make_file, safe_lsn};
 use crate::followers::{FOLLOWERS_MAX, Follower, Place};
 use crate::node::Node;
 use crate::platform;
 use crate::resp::Limits;
+use crate::users::Subject;
 
 /// Pause between two looks at a log that has nothing new.
 const IDLE_MS: u64 = 10;
@@ -102,11 +104,21 @@ impl Feeding<'_> {
         let is_waited_for = Arc::downgrade(&waiting);
         let making = aside(move || {
             let _turn = turn;
-            make_file(&node, &wishes, || is_waited_for.strong_count() > 0)
+            let (began_ms, (why, until_ms)) =
+                (platform::monotonic_ms(), node.followers.failure.lock().clone());
+            if began_ms < until_ms {
+                return Err(why);
+            }
+            make_file(&node, &wishes, || is_waited_for.strong_count() > 0).map_err(|why| {
+                let took_ms = platform::monotonic_ms() - began_ms;
+                *node.followers.failure.lock() =
+                    (why.to_string(), began_ms + took_ms + (4 * took_ms).min(60_000));
+                why.to_string()
+            })
         });
         let mut file = match self.keep_waiting(making).await?? {
             Ok(file) => file,
-            Err(why) => return self.refuse(&why.to_string()).await.map(|()| None),
+            Err(why) => return self.refuse(&why).await.map(|()| None),
         };
         let (node, ReplyPoint { lsn, .. }) = (self.node.clone(), file.point);
         self.keep_waiting(async {
@@ -218,6 +230,19 @@ impl Feeding<'_> {
         }
         if self.node.store.log().positions().era() != self.era {
             return Err(io::Error::other("this node has another role now"));
+        }
+        if follower.id.is_none() && self.node.store.log().health() == LogHealth::NoSpace {
+            return Err(io::Error::other("the log needs the disk space of its file"));
+        }
+        let session = &connection.session;
+        if !session.login.needs_no_check() {
+            let id = if session.follower.goes_on_at.is_some() { CommandId::Psync } else { CommandId::Sync };
+            let subject = Subject { id, spec: id.spec(), words: &[b""], database: session.database() };
+            session
+                .login
+                .user
+                .check(&subject)
+                .map_err(|_| io::Error::other("its user has lost the right"))?;
         }
         connection.session.info.note_activity();
         let (mut at, limits) = (0, Limits::default());

@@ -24,9 +24,11 @@ use crate::partitioned_set::is_partitioned;
 use crate::resp::as_client::write_request;
 use crate::users::lines::STORED_KEY;
 
-/// ARGV: times and fields in turn; 0 removes the expiry.
+/// ARGV: times and fields in turn; 0 removes the expiry. HPERSIST alone does not save a field whose time is
+/// over at a follower that is Redis 8.8.
 const EXPIRE_FIELDS: &str = "for i=1,#ARGV,2 do if ARGV[i]=='0' \
-    then redis.pcall('HPERSIST',KEYS[1],'FIELDS',1,ARGV[i+1]) \
+    then redis.pcall('HPEXPIREAT',KEYS[1],'70368744177663','FIELDS',1,ARGV[i+1]) \
+    redis.pcall('HPERSIST',KEYS[1],'FIELDS',1,ARGV[i+1]) \
     else redis.pcall('HPEXPIREAT',KEYS[1],ARGV[i],'FIELDS',1,ARGV[i+1]) end end";
 /// ARGV: index, value, mark.
 const INSERT: &str = "local k,old=KEYS[1],redis.call('LINDEX',KEYS[1],ARGV[1]) \
@@ -54,6 +56,10 @@ const RELEASE: &str = "local k,g=KEYS[1],ARGV[1] \
 /// Fields whose expiry one script sets.
 const FIELDS_AT_ONCE: usize = 1000;
 
+/// Most bytes of the commands for one group, or for one key of a file. They may be many times those of the
+/// records, because a key is repeated for each element that is removed or claimed.
+const BYTES_MAX: usize = 256 << 20;
+
 /// Why a follower needs a new file: no commands can do what a group has done.
 pub type NeedsFile = &'static str;
 
@@ -72,6 +78,8 @@ pub struct Commands {
     /// The follower's database, and that of the next command.
     selected: DatabaseId,
     database: DatabaseId,
+    /// Commands were left out, because of [`BYTES_MAX`].
+    is_cut: bool,
 }
 
 fn digits(number: impl ToString) -> Vec<u8> {
@@ -92,6 +100,10 @@ impl Commands {
     }
 
     fn add(&mut self, words: &[&[u8]]) {
+        self.is_cut |= self.bytes.len() > BYTES_MAX;
+        if self.is_cut {
+            return;
+        }
         self.select();
         write_request(&mut self.bytes, words);
         self.count += 1;
@@ -106,10 +118,16 @@ impl Commands {
     }
 
     /// Takes the bytes away. They end in database 0.
-    pub fn take(&mut self) -> Vec<u8> {
+    ///
+    /// # Errors
+    /// When they are not complete.
+    pub fn take(&mut self) -> Result<Vec<u8>, NeedsFile> {
+        if self.is_cut {
+            return Err("one change takes more than 256 MB of commands");
+        }
         self.database = DatabaseId::ZERO;
         self.select();
-        std::mem::take(&mut self.bytes)
+        Ok(std::mem::take(&mut self.bytes))
     }
 
     /// Bytes that were not taken away.
@@ -328,7 +346,7 @@ pub fn translate(group: &[u8], lsn: holdfast_ids::Lsn, out: &mut Vec<u8>) -> Res
     }
     commands.database = DatabaseId::ZERO;
     libraries.iter().for_each(|code| commands.add(&[b"FUNCTION", b"LOAD", b"REPLACE", code]));
-    let bytes = commands.take();
+    let bytes = commands.take()?;
     match commands.count {
         // So each offset belongs to one place, and the master's notes tell an idle follower that it lives.
         0 => write_request(out, &["PING"]),
@@ -375,5 +393,8 @@ mod tests {
             assert_eq!(commands_of(request).as_deref(), Ok(expected));
         }
         assert!(commands_of("FLUSHDB").is_err());
+        let key = "k".repeat(1 << 20);
+        assert!(commands_of(&format!("RPUSH {key} y{}", " x".repeat(300))).is_ok());
+        assert!(commands_of(&format!("LREM {key} 0 x")).is_err(), "it would be 300 MB");
     }
 }

@@ -77,14 +77,14 @@ pub fn make_file(
         }
         if writer.bytes().len() + completing.length() >= PIECE_BYTES {
             append(&mut parts, std::mem::take(writer.bytes()))?;
-            append(&mut commands, completing.take())?;
+            append(&mut commands, completing.take()?)?;
             is_wanted().then_some(()).ok_or("the client has left")?;
         }
         Ok::<(), Box<dyn std::error::Error + Send + Sync>>(())
     })?;
     let head = writer.finish();
     append(&mut parts, std::mem::take(writer.bytes()))?;
-    append(&mut commands, completing.take())?;
+    append(&mut commands, completing.take()?)?;
     Ok(File { point, head, parts, commands, checksum: Checksum::default(), given: 0 })
 }
 

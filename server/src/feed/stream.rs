@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_storage::FOLLOWER;
 use holdfast_storage::log::{LogHealth, RecordKind, group_length, view_checked_record, whole_records};
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
 
 use super::commands::{NeedsFile, translate};
-use crate::followers::{FOLLOWERS_MAX, NOTE, Place, notes};
+use crate::followers::{FOLLOWERS_MAX, Place, notes};
 use crate::node::Node;
 use crate::platform;
 
@@ -111,7 +112,9 @@ impl Feed {
             }
         }
         let mut rest = &records[..];
-        while let Some(length) = group_length(rest).filter(|_| self.place.offset < offset) {
+        while let Some(length) =
+            group_length(rest).filter(|_| self.place.offset < offset && out.len() < 4 * READ_BYTES)
+        {
             let (Place { lsn, .. }, before) = (self.place, out.len());
             if lsn.advance(length as u64) > up_to {
                 break;
@@ -145,7 +148,7 @@ impl Feed {
         let mut scratch = Node::scratch();
         let mut data = node.store.lock(&[slot], now_ms, &mut scratch);
         data.select(DatabaseId::SYSTEM);
-        let key = |id: &str| format!("{NOTE}{id}").into_bytes().into();
+        let key = |id: &str| format!("{FOLLOWER}{id}").into_bytes().into();
         let mut others = data.visit(slot, notes);
         others.retain(|(id, _)| *id != self.id);
         others.sort_by_key(|(_, place)| std::cmp::Reverse(place.lsn));

@@ -18,7 +18,7 @@ use crate::node::Node;
 use crate::permission::{self, Place};
 use crate::resp::Protocol;
 use crate::route::{self, Request};
-use crate::session::Session;
+use crate::session::{Login, Session};
 use crate::{platform, scripting};
 
 /// How long a request that writes waits before it asks again whether a checkpoint has freed disk space.
@@ -41,7 +41,7 @@ pub(super) fn admit(
     scratch: &mut RunScratch,
 ) -> Result<Admitted, Stop> {
     let spec = call.spec;
-    if !session.login.needs_no_check() {
+    if !session.login.needs_no_check() && !is_allowed_at_once(&session.login, call) {
         check_rights(node, session, call)?;
     }
     // A subscribed RESP2 client could not tell other replies from published messages.
@@ -84,6 +84,11 @@ pub(super) fn admit(
         return Err(Stop::Wait(Box::pin(platform::sleep_ms(CHECKPOINT_DELAY_MS))));
     }
     Ok(Admitted::Run)
+}
+
+#[inline(never)]
+fn is_allowed_at_once(login: &Login, call: &Call<'_>) -> bool {
+    login.is_authenticated && !login.is_in_doubt && login.user.allows_at_once(call.id, call.spec, call.words)
 }
 
 /// A queued command is checked for the database that the commands before it will have selected.

@@ -58,6 +58,20 @@ impl User {
         Err(nearest)
     }
 
+    /// Whether a quick look shows that [`Self::check`] allows the command, as it does for nearly all
+    /// requests. It asks for the most that a command with one key can do to it.
+    #[inline(always)]
+    pub fn allows_at_once(&self, id: CommandId, spec: &CommandSpec, words: Arguments<'_>) -> bool {
+        let ([selector, ..], [_, key, ..]) = (&self.selectors[..], words) else { return false };
+        let is_read = spec.has(Flag::Readonly);
+        spec.has(Flag::OneKey)
+            && (is_read || spec.has(Flag::Write))
+            && !matches!(id, CommandId::HfZpartition | CommandId::HfZrestore)
+            && selector.has_all_databases()
+            && selector.has_whole_command(id)
+            && selector.allows_key(key, Access { reads: true, writes: !is_read })
+    }
+
     /// Whether the user may run the command with any arguments at all.
     pub fn has_command(&self, subject: &Subject<'_>) -> bool {
         self.selectors.iter().any(|selector| selector.allows_command(subject.id, subject.spec, None))
@@ -213,4 +227,37 @@ pub fn uses_data(spec: &CommandSpec) -> bool {
         && !spec.name.starts_with("function|")
         || keys::has_keys(spec)
         || spec.name == "cluster|getkeysinslot"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_quick_look_allows_nothing_that_the_check_refuses() {
+        let mut quick = 0;
+        for rule in ["~a*", "%R~a*", "%W~a*", "~abcdefghi*", "~a?*"] {
+            let mut user = User::of_password("");
+            ["resetkeys", "resetchannels", rule]
+                .iter()
+                .for_each(|rule| user.selectors[0].apply(rule).unwrap());
+            for (id, key) in
+                CommandId::all().flat_map(|id| ["", "a", "abcdefgh", "abcdefghij", "b"].map(|key| (id, key)))
+            {
+                let (spec, key) = (id.spec(), key.as_bytes());
+                let words = [spec.name.as_bytes(), key, b"GET", b"b*", b"GET"];
+                if user.allows_at_once(id, spec, &words) {
+                    quick += 1;
+                    assert!(crate::glob::matches(rule.rsplit('~').next().unwrap().as_bytes(), key), "{rule}");
+                    assert_eq!(
+                        user.check(&Subject { id, spec, words: &words, database: DatabaseId::ZERO }),
+                        Ok(()),
+                        "{rule} {}",
+                        spec.name
+                    );
+                }
+            }
+        }
+        assert!(quick > 500);
+    }
 }

@@ -40,14 +40,26 @@ struct KeyPattern {
     access: Access,
     /// The text is a prefix and a star, as nearly all are. That is much quicker to match.
     is_prefix: bool,
+    /// Every key that matches has these bits in its [`head`], under this mask.
+    head: u64,
+    mask: u64,
+}
+
+/// The first eight bytes, or fewer with zeros behind them.
+#[inline]
+fn head(key: &[u8]) -> u64 {
+    let short = || key.iter().rev().fold(0, |head, byte| head << 8 | u64::from(*byte));
+    key.first_chunk().map_or_else(short, |bytes| u64::from_le_bytes(*bytes))
 }
 
 impl KeyPattern {
+    /// For a key whose head fits.
     #[inline]
     fn matches(&self, key: &[u8]) -> bool {
         match self.text.as_bytes() {
             [prefix @ .., _] if self.is_prefix => {
-                prefix.len() <= key.len() && prefix.iter().zip(key).all(|(one, other)| one == other)
+                // No pattern has a zero, so a key that is too short has another head.
+                prefix.len() <= size_of::<u64>() || key.starts_with(prefix)
             }
             pattern => glob::matches(pattern, key),
         }
@@ -139,7 +151,9 @@ impl Selector {
             access = Access { reads: access.reads || before.reads, writes: access.writes || before.writes };
         }
         let is_prefix = text.strip_suffix('*').is_some_and(|prefix| !prefix.contains(['*', '?', '[', '\\']));
-        let pattern = KeyPattern { text: text.to_owned(), access, is_prefix };
+        let prefix = &text.as_bytes()[..if is_prefix { text.len() - 1 } else { 0 }];
+        let mask = head(&vec![0xff; prefix.len()]);
+        let pattern = KeyPattern { text: text.to_owned(), access, is_prefix, head: head(prefix), mask };
         match known {
             _ if (text, access) == ("*", Access::BOTH) => self.keys = vec![pattern],
             Some(index) => self.keys[index] = pattern,
@@ -256,13 +270,22 @@ impl Selector {
         self.rows[RowNumber::of(id, spec).number()] || self.first_arguments.iter().any(is_this)
     }
 
+    /// For a command without subcommands. Rules about its first argument do not count.
+    #[inline]
+    pub(super) fn has_whole_command(&self, id: CommandId) -> bool {
+        self.rows[RowNumber::of_command(id).number()]
+    }
+
     pub(super) fn has_all_keys(&self, wanted: Access) -> bool {
         self.keys.iter().any(|pattern| pattern.text == "*" && pattern.access.covers(wanted))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn allows_key(&self, key: &[u8], wanted: Access) -> bool {
-        self.keys.iter().any(|pattern| pattern.matches(key) && pattern.access.covers(wanted))
+        let head = head(key);
+        self.keys.iter().any(|pattern| {
+            head & pattern.mask == pattern.head && pattern.access.covers(wanted) && pattern.matches(key)
+        })
     }
 
     fn has_all_channels(&self) -> bool {

@@ -9,6 +9,7 @@
 //!       | 251 two lengths | 244 three lengths                                    sizes of a database, of a slot
 //!       | 247 module | items                                                     a module's own data
 //! contents of type 7 = module | items
+//! contents of type 28 = count | (0 | 1 length) | (index length | (0 string | 1 i64 | 2 f64 | 3 string))…      an array
 //! module = length: nine letters of 6 bits, and a version of 10
 //! items  = (1 length | 2 length | 3 f32 | 4 f64 | 5 string)… | 0
 //! ```
@@ -17,7 +18,9 @@ use std::io::{self, Read};
 
 use super::bytes::{Reader, Writer};
 use super::checksum::{crc64_after, seal};
-use super::kinds::{MODULE_VALUE, VERSION, VERSION_7_0, VERSION_MAX, VERSION_OF_VALKEY, first_version};
+use super::kinds::{
+    ARRAY, MODULE_VALUE, VERSION, VERSION_7_0, VERSION_MAX, VERSION_OF_VALKEY, first_version,
+};
 use super::write::FieldExpiry;
 use super::{read, write};
 use crate::types::{Value, ValueRef};
@@ -91,8 +94,8 @@ pub struct Key {
 pub enum Item {
     /// A key of one of Redis's own types.
     Key(Key),
-    /// The name of a type that a module has made, and a key of it.
-    ModuleKey(String, Vec<u8>),
+    /// The name of a type that holdfast does not have, such as a module's, and a key of it.
+    ForeignKey(String, Vec<u8>),
     /// The name of a module that has stored data besides keys.
     ModuleData(String),
     /// The text of a library of functions.
@@ -221,7 +224,12 @@ impl<R: Read> FileReader<R> {
             MODULE_DATA => Item::ModuleData(skip_module(reader)?),
             MODULE_VALUE => {
                 let name = reader.string()?.into_owned();
-                Item::ModuleKey(skip_module(reader)?, name)
+                Item::ForeignKey(skip_module(reader)?, name)
+            }
+            ARRAY if self.version != VERSION_OF_VALKEY => {
+                let name = reader.string()?.into_owned();
+                skip_array(reader)?;
+                Item::ForeignKey("array".to_owned(), name)
             }
             128.. => return None,
             kind => {
@@ -256,6 +264,23 @@ fn skip_module(reader: &mut Reader<'_>) -> Option<String> {
         }
     }
     Some((0..9).map(|index| char::from(LETTERS[(id >> (58 - 6 * index)) as usize & 63])).collect())
+}
+
+/// Passes over an array of Redis 8.8.
+fn skip_array(reader: &mut Reader<'_>) -> Option<()> {
+    let count = reader.number()?;
+    if reader.number()? == 1 {
+        let _next_index = reader.number()?;
+    }
+    for _ in 0..count {
+        let _index = reader.number()?;
+        match reader.number()? {
+            0 | 3 => drop(reader.string()?),
+            1 | 2 => drop(reader.word()?),
+            _ => return None,
+        }
+    }
+    Some(())
 }
 
 /// The libraries in the payload of Redis's FUNCTION DUMP; `None` when it is not one.
@@ -405,7 +430,7 @@ mod tests {
         let value = b"\x07\x01j\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x00";
         let file = [b"REDIS0011", &value[..], &[END], &[0; 8]].concat();
         assert!(
-            matches!(&items(&file).unwrap()[..], [Item::ModuleKey(kind, key)] if kind == "ReJSON-RL" && key == b"j")
+            matches!(&items(&file).unwrap()[..], [Item::ForeignKey(kind, key)] if kind == "ReJSON-RL" && key == b"j")
         );
     }
 }

@@ -23,6 +23,7 @@ pub(super) const EXPIRING_HASH: u8 = 24;
 pub(super) const EXPIRING_HASH_LISTPACK: u8 = 25;
 pub(super) const STREAM_8_6: u8 = 26;
 pub(super) const STREAM_8_8: u8 = 27;
+pub(super) const ARRAY: u8 = 28;
 
 /// Only in Valkey's payloads. Their kinds from this number on are other ones than Redis's.
 pub(super) const VALKEY_EXPIRING_HASH: u8 = 22;

@@ -13,7 +13,7 @@ use super::slot::{MoveState, ReplayError, Slot};
 use super::watch::WatchFlag;
 use crate::log::format::view_checked_record;
 use crate::log::{MORE_FOLLOWS, RecordKind, RecordView};
-use crate::slot_moves::FILLING;
+use crate::slot_moves::{FILLING, FOLLOWER};
 use crate::types::ValueRef;
 use crate::types::prefetch::prefetch_all;
 use crate::types::table::KeyInElement;
@@ -370,6 +370,16 @@ impl Slots {
     #[inline]
     pub fn is_being_filled(&self) -> bool {
         self.is_being_filled.load(Ordering::Relaxed)
+    }
+
+    /// Whether Redis servers have followed this shard.
+    pub fn has_follower_notes(&self) -> bool {
+        let mut has_any = false;
+        self.with(SlotId::default(), |slot| {
+            slot.keyspace(DatabaseId::SYSTEM)
+                .for_each(|key, _, _| has_any |= key.starts_with(FOLLOWER.as_bytes()));
+        });
+        has_any
     }
 
     /// The source of the import that fills this node.

@@ -270,6 +270,11 @@ impl LockedSlots<'_> {
         self.now_ms
     }
 
+    /// See [`Slots::is_being_filled`].
+    pub fn is_being_filled(&self) -> bool {
+        self.slots.is_being_filled()
+    }
+
     /// Sets the time for the commands that follow, and for the records.
     pub fn set_now_ms(&mut self, now_ms: u64) {
         self.now_ms = now_ms;

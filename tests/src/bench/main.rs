@@ -63,6 +63,9 @@ fn main() -> ExitCode {
     if arguments.peek().is_some_and(|first| first == servers::NODE_VERB) {
         return holdfast_server::main(arguments.skip(1).collect());
     }
+    if arguments.peek().is_some_and(|first| first == "import") {
+        return holdfast_tools::main();
+    }
     match run(&Options::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

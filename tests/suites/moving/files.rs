@@ -60,6 +60,8 @@ fn a_file_that_is_damaged_or_has_keys_of_modules_leaves_the_target_empty_and_ope
         assert!(!succeeds && text.contains(complaint) && text.contains("empty again"), "{text}");
         assert_eq!([call(&target, "DBSIZE"), call(&target, "DEL k")], ["0", "0"]);
     }
+    let (succeeds, text) = run(&many, &["--from", path.to_str().unwrap()]);
+    assert!(!succeeds && text.contains("an earlier source has the key \"k\""), "{text}");
     let (succeeds, text) = run(&with_module, &["--without", "rejson*"]);
     assert!(
         succeeds && text.contains("left out: keys of type ReJSON-RL: 1") && call(&target, "GET k") == "v",

@@ -112,7 +112,8 @@ fn a_cluster_is_followed_through_a_failover_and_a_moving_slot() {
     source.restart(master);
     source.wait_until_whole();
     writer.wait_for_more();
-    let (from, to) = (source.id(source.master_of_slot(0, 0)), source.id(replica));
+    let other = source.shards(0).into_iter().find(|(master, _)| *master != replica).unwrap().0;
+    let (from, to) = (source.id(other), source.id(replica));
     let address = source.nodes[replica].address().to_string();
     let options = ["--cluster-from", &from, "--cluster-to", &to, "--cluster-slots", "2", "--cluster-yes"];
     wait_for("the reshard", PATIENCE, || {
@@ -212,4 +213,95 @@ fn keys_that_have_expired_by_the_targets_clock_live_as_long_as_at_the_source() {
     wait_for_answer(&source, "EXISTS gone", "0");
     running.switch(&target);
     assert_eq!(assert_same("all keys", &[&source], &[&target], details(&peer)), 2);
+}
+
+#[test]
+fn a_run_that_is_killed_in_its_hook_is_finished_by_the_next() {
+    let Some(peer) = all_peers().pop() else { return };
+    let (source, target) = (server(&peer, "hook", &[]), lone_node("hook"));
+    call(&source, "SET k v");
+    let start = |hook| {
+        Import::start(
+            &url(&source),
+            &target,
+            &[&["--switch", "--keep-source", "--on-switch", hook], &LONG_PAUSE[..]].concat(),
+        )
+    };
+    start("kill -9 $PPID").end(false);
+    assert!(call(&target, "SET k w") == "OK" && call(&source, "ROLE").starts_with("master"));
+    assert!(start("echo pointed").end(true).contains("pointed"));
+    wait_for_answer(&source, "GET k", "w");
+    assert!(!start("echo pointed").end(true).contains("pointed"));
+}
+
+#[test]
+fn what_holdfast_cannot_hold_ends_the_import_unless_it_is_left_out() {
+    let Some(peer) = holdfast_tests::peers::newest_redis().filter(|peer| peer.is_recent()) else { return };
+    let (source, target) = (server(&peer, "without", &[]), lone_node("without"));
+    for command in ["ARSET a 5 x 123 1.5 averyveryverylongstring", "ARINSERT b p q", "SET c 1", "SET d 1"] {
+        call(&source, command);
+    }
+    let screen = Import::start(&url(&source), &target, &[]).end(false);
+    assert!(screen.contains("2 of type array") && screen.contains("--cancel"), "{screen}");
+    let mut running =
+        Import::start(&url(&source), &target, &[&["--without", "ar*"], &LONG_PAUSE[..]].concat());
+    running.wait_for("ready:");
+    for command in [
+        "ARSET e 0 x",
+        "RENAME e c",
+        "RENAME d f",
+        "XADD s IDMP p i * f v",
+        "XADD s MAXLEN ~ 1 LIMIT 9 * f v",
+    ] {
+        call(&source, command);
+    }
+    let screen = running.switch(&target);
+    assert!(screen.contains("left out: commands ARSET: 1; keys of type array: 2"), "{screen}");
+    assert_eq!([call(&target, "DBSIZE"), call(&target, "GET f"), call(&target, "XLEN s")], ["2", "1", "2"]);
+}
+
+#[test]
+fn a_switch_is_refused_while_a_replica_cannot_be_fenced_and_a_failed_hook_is_reported_to_who_asked() {
+    let Some(peer) = all_peers().pop() else { return };
+    let (source, target) = (server(&peer, "unfenced", &[]), lone_node("unfenced"));
+    let replica = server(&peer, "unfenced-replica", &["--replicaof", "127.0.0.1", &source.port.to_string()]);
+    wait_for_answer(&replica, "INFO replication", "master_link_status:up");
+    let user = "ACL SETUSER mover on >p ~* +@all";
+    call(&source, user);
+    let from = format!("redis://mover:p@{}", source.address());
+    let mut running = Import::start(&from, &target, &[&["--on-switch", "exit 3"], &LONG_PAUSE[..]].concat());
+    running.wait_for("ready:");
+    assert!(running.screen().contains("the switch would be refused"), "{}", running.screen());
+    let fails_with = |part: &str| {
+        wait_for(part, PATIENCE, || {
+            let output = import(&target, &["--switch"]);
+            assert!(!output.status.success());
+            Some(text_of(&output)).filter(|text| !text.contains(part))
+        });
+    };
+    fails_with("a replica cannot be fenced");
+    call(&replica, user);
+    fails_with("--on-switch has failed");
+    assert!(call(&target, "SET k v") == "OK" && running.end(false).contains("switched:"));
+}
+
+#[test]
+fn a_transaction_that_was_applied_in_part_is_completed_and_not_repeated() {
+    let Some(peer) = all_peers().pop() else { return };
+    let (source, target) =
+        (server(&peer, "in-part", &["--repl-ping-replica-period", "3600"]), lone_node("in-part"));
+    let mut running = Import::start(&url(&source), &target, &[]);
+    running.wait_for("ready:");
+    call(&source, "SET k v");
+    let info = call(&source, "INFO replication");
+    let field = |name| info.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim();
+    let at = |step| format!("{} {} {step} 0", field("master_replid:"), field("master_repl_offset:"));
+    wait_for_answer(&target, "HF.FILL STATE", &at(0));
+    drop(running);
+    source.client().call(&["EVAL", "redis.call('INCR', 'a') redis.call('INCR', 'b')", "0"]);
+    call(&target, &format!("HF.FILL BEGIN killed {}", source.address()));
+    target.client().call(&["HF.FILL", "APPLY", "killed", "0", &at(0), &at(1), "2", "INCR", "a"]);
+    assert_eq!(call(&target, "GET a"), "1");
+    let screen = Import::start(&url(&source), &target, &LONG_PAUSE).switch(&target);
+    assert!(!screen.contains("begins again") && call(&target, "MGET a b") == "1 1", "{screen}");
 }

@@ -161,3 +161,50 @@ fn a_file_is_of_one_moment_and_is_read_by_the_servers_and_by_holdfast() {
         }
     }
 }
+
+#[test]
+fn a_follower_gets_a_new_file_from_a_node_that_was_restored_and_nothing_without_the_right() {
+    let Some(peer) = all_peers().pop() else { return };
+    let (mut node, follower) =
+        (lone_node("restored"), server(&peer, "restored", &["--masteruser", "u", "--masterauth", "p"]));
+    call(&node, "ACL SETUSER u on >p +psync +replconf +ping");
+    follow(&follower, &node);
+    call(&node, "SET k 0");
+    wait_for_answer(&follower, "GET k", "0");
+    node.terminate();
+    let shell = |node: &Node, script: &str| {
+        let status = std::process::Command::new("sh").args(["-ec", script]).arg(node.directory()).status();
+        assert!(status.unwrap().success());
+    };
+    shell(&node, "rm -rf $0.backup; cp -a $0 $0.backup");
+    node.start();
+    call(&node, "SET a 1");
+    wait_for_answer(&follower, "GET a", "1");
+    node.terminate();
+    follower.signal(libc::SIGSTOP);
+    shell(&node, "rm -r $0; mv $0.backup $0");
+    node.start();
+    // Its stream has a PING for each note, which the node has not written this time.
+    for command in ["ACL SETUSER other", "SET b 1", "SET c 1"] {
+        call(&node, command);
+    }
+    follower.signal(libc::SIGCONT);
+    assert_eq!(assert_same("the backup's keys", &[&node], &[&follower], details(&peer)), 3);
+    call(&node, "ACL SETUSER u -psync");
+    wait_for_answer(&follower, "INFO replication", "master_link_status:down");
+}
+
+#[test]
+fn a_field_that_is_saved_from_expiry_stays_at_a_follower_that_is_late() {
+    for peer in all_peers() {
+        let (node, follower) = (lone_node("saved"), server(&peer, "saved", &[]));
+        follow(&follower, &node);
+        follower.signal(libc::SIGSTOP);
+        let script = "redis.call('HSET', 'h', 'a', 1, 'b', 1) redis.call('HPEXPIRE', 'h', 50, 'FIELDS', 2, 'a', 'b') \
+            redis.call('HPERSIST', 'h', 'FIELDS', 1, 'a')";
+        node.client().call(&["EVAL", script, "0"]);
+        wait_for_answer(&node, "HLEN h", "1");
+        follower.signal(libc::SIGCONT);
+        assert_eq!(assert_same(&peer.to_string(), &[&node], &[&follower], details(&peer)), 1);
+    }
+}

@@ -109,7 +109,9 @@ fn every_command_of_the_page_works() {
         addresses,
     };
     let empty_target = || assert_eq!([call(&target, "GET k"), call(&target, "FLUSHALL")], ["v", "OK"]);
-    assert_eq!([call(&source, "SET k v"), call(&source, "SAVE")], ["OK", "OK"]);
+    assert_eq!(call(&source, "SET k v"), "OK");
+    wait_for_answer(&replica, "INFO replication", "master_link_status:up");
+    wait_for_answer(&source, "SAVE", "OK");
 
     reader.run("SETUSER mover");
     reader.run("repl-backlog-size");
@@ -127,7 +129,6 @@ fn every_command_of_the_page_works() {
     let monitor = format!("sentinel monitor main 127.0.0.1 {master_port} 1\n");
     std::fs::write(file("sentinel.conf"), monitor).unwrap();
     assert_eq!(call(&replica, "ACL SETUSER mover on >secret ~* +@all"), "OK");
-    wait_for_answer(&replica, "INFO replication", "master_link_status:up");
     let mut sentinel = Node::of_program(
         &peer.command(),
         &directory.join("sentinel"),

@@ -4,11 +4,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 
 use super::fence;
 use super::servers::Servers;
-use super::target::{State, Target};
+use super::switch::FINISHED;
+use super::target::{Master, State, Target};
 use crate::print::print_line;
 
 /// The lane, and its positions besides the empty one. A refusal is followed by its reason.
@@ -20,6 +21,8 @@ pub(super) const REFUSED: &str = "refused ";
 /// For so long a request waits to be taken, and then for its answer.
 const TAKE_PATIENCE: Duration = Duration::from_secs(10);
 const ANSWER_PATIENCE: Duration = Duration::from_secs(120);
+/// For so long the hook is waited for.
+const FINISH_PATIENCE: Duration = Duration::from_secs(30);
 
 fn not_being_filled(target: &Target, state: &State) -> String {
     let (name, source) = (&target.servers.name, state.get("source"));
@@ -42,10 +45,7 @@ pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
         std::thread::sleep(Duration::from_millis(50));
         let state = first.change(&["STATE"])?;
         if state.get("phase") == "switched" {
-            // The import opens them a moment later, unless it is killed.
-            target.change_all(&["END", state.get("run"), state.get("summary")])?;
-            print_line(format!("switched: {}", state.get("summary")));
-            return Ok(());
+            return report_switch(target, &mut first);
         }
         ensure!(state.is_closed(), not_being_filled(target, &state));
         match state.at(LANE) {
@@ -65,6 +65,31 @@ pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
     }
 }
 
+/// Waits for what the import does after the decision, and prints what it has printed.
+fn report_switch(target: &Arc<Target>, first: &mut Master) -> Result<()> {
+    let began = Instant::now();
+    loop {
+        let state = first.change(&["STATE"])?;
+        if !state.at(FINISHED).is_empty() {
+            print_line(state.at(FINISHED));
+            return Ok(());
+        }
+        let failure = state.at(LANE).strip_prefix(REFUSED);
+        if failure.is_some() || began.elapsed() > FINISH_PATIENCE {
+            // It may have been killed before it has opened them all.
+            target.change_all(&["END", state.get("run"), state.get("summary")])?;
+            print_line(format!("switched: {}", state.get("summary")));
+            bail!(
+                "{}",
+                failure.unwrap_or(
+                    "the import has not finished --on-switch: look at its screen, or start it again"
+                )
+            );
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
 /// Empties and opens the target, and lifts a fence that a broken-off switch has left. `source` gives the
 /// servers of this name with their login.
 pub(super) fn cancel(target: &Arc<Target>, source: impl FnOnce(&str) -> Result<Servers>) -> Result<()> {
@@ -74,10 +99,11 @@ pub(super) fn cancel(target: &Arc<Target>, source: impl FnOnce(&str) -> Result<S
     }
     target.change_all(&["CANCEL"])?;
     if !state.at(fence::LANE).is_empty() {
-        fence::lift(&source(state.get("source"))?, state.at(fence::LANE))?;
+        fence::lift(&source(state.get("source"))?, state.at(fence::LANE)).context(
+"the target is empty and open, but the source is still fenced. Run --cancel again, with the --from options of the import")?;
     }
     print_line(format!(
-        "cancelled: {} has none of the data of {} any more, and both take writes",
+        "cancelled: {} takes writes, and has no keys or functions of {} any more",
         target.servers.name,
         state.get("source")
     ));

@@ -49,6 +49,12 @@ pub(super) fn copy_users(from: &mut NodeClient, target: &Servers) -> Result<Stri
         let ["user", name, rules @ ..] = &words[..] else { continue };
         if *name == own {
             left = format!("; not {own}, as whom this import is logged in at the target");
+            if own == "default"
+                && (rules.contains(&"off") || !rules.contains(&"nopass"))
+                && target.login.password.is_none()
+            {
+                left += ". WARNING: so anybody may use the target without a password, unlike the source. Change that user after the switch";
+            }
             continue;
         }
         let rules: Vec<&[u8]> = rules.iter().map(|rule| rule.as_bytes()).collect();

@@ -14,6 +14,7 @@ use crate::nodes::{NodeClient, address_text};
 /// The lane that has the note.
 pub(super) const LANE: &str = "fence";
 const SETTINGS: [&str; 2] = ["min-replicas-to-write", "min-replicas-max-lag"];
+const RAISED: [&str; 2] = ["100000", "10"];
 
 /// The servers that are to be fenced.
 pub(super) struct Fence {
@@ -37,6 +38,12 @@ impl Fence {
             {
                 match source.connect(&replica) {
                     Ok(replica) => fence.replicas.push(replica),
+                    // It runs, so it may be promoted.
+                    Err(error) if !error.to_string().contains("does not answer") => {
+                        return Err(error.context(
+                            "a replica cannot be fenced; the import's user is needed at each server",
+                        ));
+                    }
                     Err(error) => fence.warnings.push(format!(
                         "the replica {replica} is not fenced, so it must not become master: {error:#}"
                     )),
@@ -49,6 +56,12 @@ impl Fence {
             for name in SETTINGS {
                 let (_, value): (String, u64) =
                     node.call(&["CONFIG", "GET", name]).context("the switch needs CONFIG at the source")?;
+                // Else the next switch that is undone would put the fence back.
+                ensure!(
+                    value.to_string() != RAISED[0],
+                    "{} is fenced by an earlier switch: CONFIG SET {name} 0 there lifts that",
+                    node.address
+                );
                 fence.note += &format!(" {value}");
             }
             fence.note.push(';');
@@ -59,7 +72,7 @@ impl Fence {
     /// Fences the replicas, or the masters.
     pub fn raise(&mut self, at_masters: bool) -> Result<()> {
         for node in if at_masters { &mut self.masters } else { &mut self.replicas } {
-            if !set(node, ["100000", "10"])? {
+            if !set(node, RAISED)? {
                 let address = &node.address;
                 self.warnings.push(format!(
                     "CONFIG REWRITE has failed at {address}: after a restart it takes writes again"

@@ -12,11 +12,11 @@ use anyhow::{Context as _, Result, ensure};
 use super::compare::Comparison;
 use super::control::{self, ASKED, REFUSED, TAKEN};
 use super::extras::{copy_users, libraries};
-use super::fence;
+use super::fence::{self, Fence};
 use super::live::{Live, moves_slots};
 use super::replay::Tally;
 use super::servers::{Layout, Servers, keyspace};
-use super::switch::{Outcome, Switch, Terms, leave_source, run_hook};
+use super::switch::{FINISHED, Outcome, Switch, Terms, leave_source, run_hook};
 use super::target::{StartOver, State, Target};
 use crate::print::{counted, grouped, human_bytes, print_line};
 
@@ -24,8 +24,13 @@ use crate::print::{counted, grouped, human_bytes, print_line};
 const TICK: Duration = Duration::from_millis(100);
 /// Time between two lines about the progress, when they go to a file.
 const LINE_PERIOD: Duration = Duration::from_secs(5);
+/// A master that has nothing to say sends PING every 10 s. A longer silence is shown.
+const SILENCE: Duration = Duration::from_secs(11);
 /// How often `--follow --switch` tries.
 const ATTEMPTS: u32 = 3;
+/// The import ends when so many copies in a row were given up, each before it had run for this long.
+const COPIES_MAX: u32 = 7;
+const STEADY: Duration = Duration::from_secs(3600);
 
 /// One line that shows the progress, below the lines that stay.
 struct Screen {
@@ -70,53 +75,68 @@ pub(super) struct Follow {
 impl Follow {
     /// Runs until the switch.
     pub fn run(&self) -> Result<()> {
-        let layout = self.source.layout()?;
-        let (about, is_old) = self.describe(&layout)?;
-        let before = self.target.change_all(&["STATE"])?;
-        if before[0].get("phase") == "switched"
-            && before[0].get("source") == self.source.name
-            && self.finish_switch(&before, &layout)?
-        {
+        if self.finish_switch()? {
             return Ok(());
         }
-        if before[0].get("phase") == "cancelled" {
-            self.target.change_all(&["CANCEL"])?;
-        }
+        let layout = self.source.layout().context(
+            "the source cannot be asked (its user is in the URL, its password in HOLDFAST_FROM_PASSWORD; rediss:// means TLS)",
+        )?;
+        let (about, is_old) = self.describe(&layout)?;
         let mut states = self.target.begin(&self.source.name)?;
         let masters = counted(states.len() as u64, "master");
         print_line(format!(
             "{about}; target: {masters}, {}",
             if states.iter().all(State::is_new) { "empty" } else { "filled in part" }
         ));
+        // Said now, so that it does not come as a surprise at the switch.
+        match Fence::plan(&self.source, &layout) {
+            Ok(fence) => fence.warnings.iter().for_each(|warning| print_line(format!("warning: {warning}"))),
+            Err(_) if !states[0].at(fence::LANE).is_empty() => {}
+            Err(error) => print_line(format!("warning: the switch would be refused: {error:#}")),
+        }
         let mut screen =
             Screen { is_terminal: std::io::stdout().is_terminal(), shown: Instant::now(), changes: 0 };
         let typed = typed_switches();
         let mut follow = || {
             self.undo_leftovers(&states[0])?;
             self.copy_users(&layout, &screen)?;
+            let mut failures = 0;
             loop {
-                match self.copy(&states, is_old, &typed, &mut screen) {
-                    Err(error) if error.is::<StartOver>() => {
-                        screen.say(format!("the copy begins again: {error:#}"))
-                    }
+                let began = Instant::now();
+                let error = match self.copy(&states, is_old, &typed, &mut screen) {
+                    Err(error) if error.is::<StartOver>() => error,
                     ended => return ended,
-                }
+                };
+                // Each copy costs the source a snapshot.
+                failures = if began.elapsed() > STEADY { 1 } else { failures + 1 };
+                ensure!(
+                    failures <= COPIES_MAX,
+                    "the copy has begun {failures} times, and would again: {error:#}"
+                );
+                screen.say(format!("the copy begins again: {error:#}"));
                 states = self.target.change_all(&["RESTART", &self.target.run])?;
                 self.tally.keys.store(0, Relaxed);
                 self.tally.left_out.lock().clear();
-                std::thread::sleep(5 * TICK);
+                std::thread::sleep(TICK * (1 << (failures + 1)));
             }
         };
         let ended = follow();
         screen.overwrite("");
-        ended.map_err(|error| {
-            let is_closed = self.target.trouble.lock().is_some() || self.target.masters()[0].change(&["STATE"]).is_ok_and(|state| state.is_closed());
-            let to = &self.target.servers.name;
-            match is_closed {
-                true => anyhow::anyhow!("{error:#}\nThe target only serves reads. The same command goes on; holdfast import --cancel --to {to} empties and opens it"),
-                false => error,
-            }
-        })
+        ended.map_err(|error| self.with_advice(error))
+    }
+
+    /// Adds what to do, if this process leaves the target closed.
+    fn with_advice(&self, error: anyhow::Error) -> anyhow::Error {
+        let target = &self.target;
+        let is_own = |state: State| state.is_closed() && state.get("run") == target.run;
+        let is_in_trouble = target.trouble.lock().is_some();
+        if !is_in_trouble && !target.masters()[0].change(&["STATE"]).is_ok_and(is_own) {
+            return error;
+        }
+        let cancel = format!("holdfast import --cancel --to {}", target.servers.name);
+        anyhow::anyhow!(
+            "{error:#}\nThe target only serves reads. The same command goes on; {cancel} empties and opens it"
+        )
     }
 
     /// A line about the source, and whether it is older than Redis 7.
@@ -134,6 +154,12 @@ impl Follow {
                     .into_keys()
                     .map(|number| (number, format!(" {number}"))),
             );
+        }
+        if let Some((highest, _)) = databases.last() {
+            let mut master = self.target.servers.connect(&self.target.layout.masters[0])?;
+            master.call::<()>(&["SELECT", &highest.to_string()]).with_context(|| {
+                format!("the source uses database {highest}. Raise `cluster-databases` at the target's nodes, or `databases` at a lone one")
+            })?;
         }
         let mut first = self.source.connect(&layout.masters[0])?;
         let info = first.fields(&["INFO", "server"])?;
@@ -178,32 +204,37 @@ impl Follow {
         Ok(())
     }
 
-    /// The target's first master was switched from this source. Completes that, unless the target has been
-    /// emptied since for another rehearsal; then returns `false`.
-    fn finish_switch(&self, states: &[State], layout: &Layout) -> Result<bool> {
-        let (first, target) = (&states[0], &self.target);
-        if states.iter().any(State::is_closed) {
-            target.change_all(&["END", first.get("run"), first.get("summary")])?;
-            print_line("switched: the last run had been broken off during the switch, which is complete now");
-            let hooked = run_hook(&self.terms, &self.source, target);
-            let mut masters = layout
-                .masters
-                .iter()
-                .map(|address| self.source.connect(address))
-                .collect::<Result<Vec<_>>>()?;
-            print_line(leave_source(&self.terms, &self.source, target, &mut masters, first.at(fence::LANE))?);
-            return hooked.map(|()| true);
+    /// Whether the target has been switched from this source, and has not been emptied since for another
+    /// rehearsal. Does what the run that has switched has left undone.
+    fn finish_switch(&self) -> Result<bool> {
+        let (target, mut first) = (&self.target, self.target.masters().remove(0));
+        let state = first.change(&["STATE"])?;
+        let keys =
+            target.layout.masters.iter().map(|address| keyspace(&mut target.servers.connect(address)?));
+        let is_empty = || {
+            Ok::<_, anyhow::Error>(
+                keys.collect::<Result<Vec<_>>>()?.iter().all(|databases| databases.is_empty()),
+            )
+        };
+        if state.get("phase") != "switched" || state.get("source") != self.source.name || is_empty()? {
+            return Ok(false);
         }
-        for address in &target.layout.masters {
-            if !keyspace(&mut target.servers.connect(address)?)?.is_empty() {
-                print_line(format!(
-                    "switched already: {}. Nothing was done now, and --on-switch has not run again",
-                    first.get("summary")
-                ));
-                return Ok(true);
-            }
+        print_line(format!("switched already: {}", state.get("summary")));
+        if state.at(FINISHED).is_empty() {
+            print_line("that run has not finished: --on-switch and the steps at the source follow now");
+            run_hook(&self.terms, &self.source, target)?;
+            let note = state.at(fence::LANE);
+            let masters = if self.terms.keeps_source {
+                vec![self.source.first()?]
+            } else {
+                self.source.layout()?.masters
+            };
+            let mut masters =
+                masters.iter().map(|address| self.source.connect(address)).collect::<Result<Vec<_>>>()?;
+            print_line(leave_source(&self.terms, &self.source, target, &mut masters, note)?);
+            first.note(state.get("run"), FINISHED, "", FINISHED)?;
         }
-        Ok(false)
+        Ok(true)
     }
 
     /// Takes back what an earlier run has done for a switch that it has not decided.
@@ -318,6 +349,9 @@ impl Follow {
             match outcome {
                 Outcome::Switched(lines, afterwards) => {
                     lines.into_iter().chain(self.tally.left_out_line()).for_each(|line| screen.say(line));
+                    if let (Err(error), true) = (&afterwards, is_asked) {
+                        first.note(run, control::LANE, TAKEN, &format!("{REFUSED}{error:#}"))?;
+                    }
                     return afterwards;
                 }
                 Outcome::Undone(why) => {
@@ -347,7 +381,7 @@ impl Follow {
         let behind: Option<u64> =
             statuses.iter().map(|status| Some(status.received.saturating_sub(status.applied?))).sum();
         let mut line = match self.tally.keys.load(Relaxed) {
-            0 if behind.is_some() => "copied".to_owned(),
+            0 if behind.is_some() => "copied all keys".to_owned(),
             keys => format!("copied {} keys", grouped(keys)),
         };
         if let Some(bytes) = behind {
@@ -358,6 +392,9 @@ impl Follow {
             line.extend(
                 comparison.differing().next().map(|key| format!(", such as \"{}\"", key.escape_ascii())),
             );
+        }
+        if let Some(silence) = live.silence().filter(|silence| *silence > SILENCE) {
+            line += &format!("    nothing heard for {} s", silence.as_secs());
         }
         if let Some(trouble) = trouble {
             line = format!("waiting: {trouble}    {line}");

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Error, Result, bail};
+use holdfast_storage::platform::clock::wall_clock_ms;
 use holdfast_storage::redis_payload::file::FileReader;
 use parking_lot::Mutex;
 
@@ -34,6 +35,8 @@ pub(super) struct Status {
     pub received: u64,
     /// `None` until the target has the file.
     pub applied: Option<u64>,
+    /// When bytes of the stream came last.
+    pub heard: Option<Instant>,
     /// Why it receives nothing now.
     pub trouble: Option<String>,
     /// The offset after the file.
@@ -45,6 +48,8 @@ pub(super) struct Lane {
     pub status: Mutex<Status>,
     /// Why it has ended.
     pub failure: Mutex<Option<Error>>,
+    /// See [`Replay::arrivals`].
+    arrivals: Mutex<Vec<(u64, u64)>>,
     is_stopped: AtomicBool,
     file: Spool,
     stream: Spool,
@@ -62,6 +67,7 @@ impl Lane {
         let lane = Arc::new(Self {
             status: Mutex::new(status),
             failure: Mutex::default(),
+            arrivals: Mutex::default(),
             is_stopped: AtomicBool::new(false),
             file,
             stream,
@@ -130,7 +136,7 @@ impl Lane {
                 (status.id, status.trouble) = (new_id.unwrap_or(id), None);
             }
         }
-        let mut acknowledged: Option<Instant> = None;
+        let (mut acknowledged, mut arrived_ms) = (None::<Instant>, 0);
         loop {
             // Only what the target has is acknowledged, because the source's WAIT counts this connection.
             if acknowledged.is_none_or(|then| then.elapsed() >= PAUSE) {
@@ -143,8 +149,16 @@ impl Lane {
             match link.read_stream() {
                 Ok(bytes) if bytes.len() == 0 => {}
                 Ok(bytes) => {
+                    let now_ms = wall_clock_ms();
+                    if now_ms.abs_diff(arrived_ms) >= 100 {
+                        arrived_ms = now_ms;
+                        let received = self.status.lock().received;
+                        self.arrivals.lock().push((received, now_ms));
+                    }
                     self.stream.push(bytes.as_slice())?;
-                    self.status.lock().received += bytes.len() as u64;
+                    let mut status = self.status.lock();
+                    (status.received, status.heard) =
+                        (status.received + bytes.len() as u64, Some(Instant::now()));
                 }
                 Err(error) => return Ok(error),
             }
@@ -168,6 +182,7 @@ impl Lane {
             let position = replay.batches.position.as_mut().expect("it is within the stream");
             // What was received is a part of the stream that has this id, even if it had another one then.
             position.id.clone_from(&self.status.lock().id);
+            replay.arrivals.extend(self.arrivals.lock().drain(..));
             replay.take(&bytes[..length])?;
             let tells_all = told.is_none_or(|then| then.elapsed() >= TELL_ALL);
             if tells_all || length < bytes.len() {

@@ -60,7 +60,8 @@ fn resume_at(master: &mut NodeClient, positions: &[String]) -> Result<Position> 
         is_kept,
         again("the source has not kept what was written since the last run (repl-backlog-size)")
     );
-    Ok(Position { id: field("master_replid")?.clone(), ..first })
+    // An item is read from its beginning, also if some of its steps are done.
+    Ok(Position { id: field("master_replid")?.clone(), step: 0, ..first })
 }
 
 impl Live {
@@ -114,6 +115,11 @@ impl Live {
     /// How far each lane has come.
     pub fn statuses(&self) -> Vec<Status> {
         self.lanes.iter().map(|lane| lane.status.lock().clone()).collect()
+    }
+
+    /// For how long the quietest lane has received nothing of its stream.
+    pub fn silence(&self) -> Option<Duration> {
+        self.statuses().iter().filter_map(|status| Some(status.heard?.elapsed())).max()
     }
 
     /// Looks after the lanes. Call it several times a second.

@@ -1,6 +1,7 @@
 //! Does to the target what a source's file and commands say.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::hash::BuildHasher as _;
 use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 
 use super::batches::Batches;
 use super::servers::Layout;
-use super::spread::spread;
+use super::spread::{rename_or_copy, spread};
 use super::target::StartOver;
 
 /// A value that is larger than this is sent in parts.
@@ -36,6 +37,8 @@ pub(super) struct Tally {
     pub longest: usize,
     pub keys: AtomicU64,
     pub changes: AtomicU64,
+    /// With several files: which of them has named each key, by the key's hash.
+    pub named_by: Mutex<HashMap<u64, usize>>,
     /// How often each thing was left out.
     pub left_out: Mutex<BTreeMap<String, u64>>,
 }
@@ -66,13 +69,15 @@ pub(super) enum Share {
     All,
     /// Those of the shard with this index.
     Shard(Layout, usize),
-    /// Some; other files bring the rest.
-    Some,
+    /// Some; other files bring the rest. This is the file with this index.
+    Some(usize),
 }
 
 /// One lane.
 pub(super) struct Replay {
     pub batches: Batches,
+    /// Offsets of the stream, each with the time at which the bytes from there on came, ms since 1970.
+    pub arrivals: VecDeque<(u64, u64)>,
     share: Share,
     tally: Arc<Tally>,
     /// Commands that are not complete yet.
@@ -88,6 +93,7 @@ impl Replay {
     pub fn new(batches: Batches, share: Share, tally: Arc<Tally>) -> Self {
         Self {
             batches,
+            arrivals: VecDeque::new(),
             share,
             tally,
             unread: Vec::new(),
@@ -99,8 +105,26 @@ impl Replay {
 
     /// The index of the target's master for this key.
     fn master_of(&self, key: &[u8]) -> Result<usize> {
-        if let Share::Shard(source, index) = &self.share {
-            ensure!(source.owner(key) == *index, StartOver("slots move at the source".into()));
+        match &self.share {
+            Share::All => {}
+            Share::Shard(source, index) => ensure!(
+                source.owner(key) == *index,
+                StartOver(format!(
+                    "slots move, or the key \"{}\" is left over at {}",
+                    key.escape_ascii(),
+                    source.masters[*index]
+                ))
+            ),
+            // Files do not say in which order things have happened at different servers.
+            Share::Some(file) => {
+                let mut named_by = self.tally.named_by.lock();
+                let hash = named_by.hasher().hash_one((self.batches.database, key));
+                ensure!(
+                    named_by.entry(hash).or_insert(*file) == file,
+                    "an earlier source has the key \"{}\", too. If it has moved between them, run BGREWRITEAOF at each first",
+                    key.escape_ascii()
+                );
+            }
         }
         Ok(self.batches.target.layout.owner(key))
     }
@@ -117,10 +141,10 @@ impl Replay {
                 Item::Key(key) if refused.is_empty() => self.load_key(&key)?,
                 Item::Key(_) => {}
                 Item::Library(code) => self.at_all_masters(&[b"FUNCTION", b"LOAD", b"REPLACE", &code])?,
-                Item::ModuleKey(kind, _) if self.tally.may_leave_out(&kind) => {
+                Item::ForeignKey(kind, _) if self.tally.may_leave_out(&kind) => {
                     self.tally.count_left_out(format!("keys of type {kind}"))
                 }
-                Item::ModuleKey(kind, name) => refused.entry(kind).or_insert((name, 0u64)).1 += 1,
+                Item::ForeignKey(kind, name) => refused.entry(kind).or_insert((name, 0u64)).1 += 1,
                 Item::ModuleData(module) => {
                     self.tally.count_left_out(format!("settings of the module {module}"))
                 }
@@ -138,16 +162,16 @@ impl Replay {
         };
         ensure!(
             refused.is_empty(),
-            "holdfast cannot hold keys of modules: {}",
+            "holdfast cannot hold these keys: {}",
             refused.iter().map(named).collect::<Vec<_>>().join(", ")
         );
         Ok(selected)
     }
 
     fn load_key(&mut self, Key { database, name, expires_at_ms, value, payload }: &Key) -> Result<()> {
+        self.batches.database = *database;
         let (master, at_ms) = (self.master_of(name)?, expires_at_ms.map(|at_ms| at_ms.to_string()));
         let (value, most) = (value.as_ref(), WHOLE_BYTES_MAX.min(self.tally.longest));
-        self.batches.database = *database;
         match (value, &at_ms) {
             (ValueRef::String(text), None) if text.len() <= most => {
                 self.batches.add(master, &[b"SET", name, text.bytes(&mut itoa::Buffer::new())]);
@@ -245,6 +269,10 @@ impl Replay {
             at += request.length();
             self.length += (at - std::mem::replace(&mut counted, at)) as u64;
             let words = request.arguments();
+            let offset = self.batches.position.as_ref().map_or(0, |position| position.offset);
+            while self.arrivals.get(1).is_some_and(|(from, _)| *from <= offset) {
+                self.arrivals.pop_front();
+            }
             match &mut self.transaction {
                 // A time stamp of an append-only file.
                 _ if words[0].starts_with(b"#") => {}
@@ -300,7 +328,7 @@ impl Replay {
                 Share::Shard(..) => {
                     bail!(StartOver(format!("a shard of the source has run '{}'", spec.name)))
                 }
-                Share::Some => bail!(
+                Share::Some(_) => bail!(
                     "it has '{}', which would hit the keys of the other files: run BGREWRITEAOF first",
                     spec.name
                 ),
@@ -310,7 +338,9 @@ impl Replay {
             ),
             _ => {}
         }
-        if let Some(changed) = with_absolute_time(id, words, wall_clock_ms) {
+        if let Some(changed) = with_absolute_time(id, words, || {
+            self.arrivals.front().map_or_else(wall_clock_ms, |(_, at_ms)| *at_ms)
+        }) {
             return self.run(&changed.iter().map(Vec::as_slice).collect::<Vec<_>>());
         }
         let (mut first, mut is_spread) = (None, false);
@@ -318,7 +348,12 @@ impl Replay {
             let master = self.master_of(words[key])?;
             is_spread |= *first.get_or_insert(master) != master;
         }
+        // The key that is renamed or copied may be one that was left out.
+        let may_be_missing = !self.tally.without.is_empty()
+            && matches!(id, C::Rename | C::Renamenx | C::Copy)
+            && words[1] != words[2];
         match first {
+            _ if may_be_missing => rename_or_copy(&mut self.batches, id, words, true)?,
             _ if is_spread => {
                 spread(&mut self.batches, id, words, &key_indexes_with_spec(spec, words).collect::<Vec<_>>())?
             }
@@ -366,8 +401,8 @@ impl Replay {
     }
 }
 
-/// Redis before 7 passes on times to live as its clients gave them. They are counted from now, as its
-/// replicas do. `None`: the command has no such time.
+/// Redis before 7 passes on times to live as its clients gave them. They are counted from their arrival, as
+/// its replicas do. `None`: the command has no such time.
 fn with_absolute_time(id: CommandId, words: &[&[u8]], now_ms: impl Fn() -> u64) -> Option<Vec<Vec<u8>>> {
     use CommandId as C;
     let at = |time: &[u8], unit_ms: i64| {

@@ -5,6 +5,7 @@
 use anyhow::{Result, bail};
 use holdfast_server::command_table::CommandId;
 use holdfast_server::command_table::arguments::is;
+use holdfast_storage::number::parse_i64;
 use redis::Value;
 
 use super::batches::Batches;
@@ -37,11 +38,8 @@ pub(super) fn spread(batches: &mut Batches, id: CommandId, words: &[&[u8]], keys
             let is_left = |index: usize, otherwise| words.get(index).map_or(otherwise, |end| is(end, "LEFT"));
             move_element(batches, words[1], words[2], is_left(3, false), is_left(4, true))?;
         }
-        C::Rename | C::Renamenx => {
-            run_at(batches, words, keys, 2)?;
-            batches.step(target.layout.owner(words[1]), &[b"UNLINK", words[1]]);
-        }
-        C::Copy | C::Bitop => run_at(batches, words, keys, 2)?,
+        C::Rename | C::Renamenx | C::Copy => rename_or_copy(batches, id, words, false)?,
+        C::Bitop => run_at(batches, words, keys, 2)?,
         C::Sort | C::Georadius | C::Georadiusbymember => run_at(batches, words, keys, keys[keys.len() - 1])?,
         C::Sunionstore
         | C::Sinterstore
@@ -57,6 +55,35 @@ pub(super) fn spread(batches: &mut Batches, id: CommandId, words: &[&[u8]], keys
             id.spec().name,
             words[keys[0]].escape_ascii()
         ),
+    }
+    Ok(())
+}
+
+/// Adds the steps for RENAME, RENAMENX or COPY. With `may_be_missing`, a key that the target lacks takes its
+/// destination with it.
+pub(super) fn rename_or_copy(
+    batches: &mut Batches,
+    id: CommandId,
+    words: &[&[u8]],
+    may_be_missing: bool,
+) -> Result<()> {
+    let (source, home) = (batches.target.layout.owner(words[1]), batches.target.layout.owner(words[2]));
+    if may_be_missing
+        && batches.is_due(home)
+        && batches.read(source, &[&[b"EXISTS", words[1]]])? == [Value::Int(0)]
+    {
+        let other_database =
+            words[3..].windows(2).find(|pair| is(pair[0], "DB")).and_then(|pair| parse_i64(pair[1]));
+        let selected = batches.database;
+        batches.database = other_database.map_or(selected, |number| number as u64);
+        batches.step(home, &[b"UNLINK", words[2]]);
+        batches.database = selected;
+        batches.settle(home)?;
+    } else {
+        run_at(batches, words, &[1, 2], 2)?;
+    }
+    if id != CommandId::Copy {
+        batches.step(source, &[b"UNLINK", words[1]]);
     }
     Ok(())
 }

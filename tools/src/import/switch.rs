@@ -6,7 +6,7 @@
 //! | 2. the source's writers are paused; the target catches up; both are compared | the pause ends by itself |
 //! | 3. the fence is raised at the masters; the target catches up with what may have slipped through | as 1; until then nobody writes |
 //! | 4. the target's first master is opened: this decides | the next run opens the others |
-//! | 5. the others are opened, the hook runs, the source's clients are disconnected | |
+//! | 5. the others are opened, the hook runs, the source's clients are disconnected | the next run does all of this |
 
 use std::process::Command;
 use std::sync::Arc;
@@ -23,6 +23,9 @@ use crate::nodes::{NodeClient, parse_address};
 
 /// The pause is asked for this much longer than it may last, for the fence and the hook.
 const PAUSE_MARGIN: Duration = Duration::from_secs(4);
+
+/// The lane that notes that step 5 is done. Its position is what was printed then.
+pub(super) const FINISHED: &str = "finished";
 
 /// How the operator wants the switch.
 #[derive(Clone)]
@@ -120,7 +123,8 @@ impl Switch<'_> {
                 .filter(|_| !self.terms.keeps_source)
                 .map(|warning| format!("warning: {warning}")),
         );
-        Ok(Outcome::Switched(lines, hooked.and(left.map(drop))))
+        let finished = hooked.and(left).and_then(|_| masters[0].note(run, FINISHED, "", &lines.join("\n")));
+        Ok(Outcome::Switched(lines, finished.map(drop)))
     }
 
     /// Waits until the target has all that these masters have now.
@@ -169,7 +173,7 @@ pub(super) fn run_hook(terms: &Terms, source: &Servers, target: &Target) -> Resu
     let status = shell.status().context("--on-switch could not be started")?;
     ensure!(
         status.success(),
-        "the switch is done, but --on-switch has failed ({status}): send the clients to the target by hand"
+        "the switch is done, but --on-switch has failed ({status}): send the clients to the target by hand, or run the same command again"
     );
     Ok(())
 }
@@ -191,9 +195,7 @@ pub(super) fn leave_source(
                 .try_for_each(|kind| master.call::<()>(&["CLIENT", "KILL", "TYPE", kind]))?;
         }
         let (true, [master]) = (terms.keeps_source, masters) else {
-            return Ok(
-                "the source refuses writes (min-replicas-to-write 100000), and may be stopped".to_owned()
-            );
+            return Ok("the source refuses writes (min-replicas-to-write 100000)".to_owned());
         };
         let (login, (host, port)) = (&target.servers.login, parse_address(&target.layout.masters[0])?);
         for (name, value) in [("masteruser", &login.user), ("masterauth", &login.password)] {

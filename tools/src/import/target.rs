@@ -78,8 +78,25 @@ pub(super) struct Target {
 }
 
 impl Target {
+    /// Finds the masters. If an earlier process has decided for a switch or a cancellation, and has not told
+    /// them all, the rest is told now.
     pub fn new(servers: Servers) -> Result<Arc<Self>> {
-        Ok(Arc::new(Self { layout: servers.layout()?, servers, run: unique(), trouble: Mutex::default() }))
+        let target =
+            Arc::new(Self { layout: servers.layout()?, servers, run: unique(), trouble: Mutex::default() });
+        let mut masters = target.masters();
+        let first = masters[0].change(&["STATE"])?;
+        let decision = match first.get("phase") {
+            "switched" => vec!["END", first.get("run"), first.get("summary")],
+            "cancelled" => vec!["CANCEL"],
+            _ => return Ok(target),
+        };
+        for master in &mut masters[1..] {
+            let state = master.change(&["STATE"])?;
+            if state.is_closed() && state.get("run") == first.get("run") {
+                master.change(&decision)?;
+            }
+        }
+        Ok(target)
     }
 
     /// A new connection for each shard.

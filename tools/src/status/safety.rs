@@ -94,6 +94,7 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
         () if !node.is_alive => "start it; if its disk or machine is lost, replace it",
         () if node.state == TOO_FEW_REPLICAS => "start or add replicas, or lower min-replicas-to-write",
         () if node.state == NOT_PROMOTED => "start its master, or on it: CLUSTER FAILOVER FORCE",
+        () if begins("TAKES NO WRITES: import") => "holdfast import --switch, or --cancel (docs/moving.md)",
         () if begins("TAKES NO WRITES") => "free space on its disk, or replace the disk",
         () if begins("master gone: WILL") => "nothing: it takes over in a moment",
         () if begins("master gone") || begins("DOWN") => "start the nodes that do not answer",

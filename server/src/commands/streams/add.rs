@@ -49,7 +49,10 @@ fn text(text: &'static str) -> CommandError {
 }
 
 impl<'a> TrimArguments<'a> {
-    fn parse(arguments: Arguments<'a>, adds: bool) -> CommandResult<Self> {
+    ///
+    /// `is_passed_on`: an import runs it, as Redis has passed it on to its replicas. Then the ID is given,
+    /// and the trimming is exact, but LIMIT and IDMP are still there.
+    fn parse(arguments: Arguments<'a>, adds: bool, is_passed_on: bool) -> CommandResult<Self> {
         let mut options = OptionReader::after(arguments, 2);
         let (mut keep, mut is_approximate, mut limit, mut sender) = (None, false, None, None);
         let (mut must_exist, mut id_at, mut references) = (false, arguments.len(), None);
@@ -93,7 +96,7 @@ impl<'a> TrimArguments<'a> {
             } else if adds {
                 id_at = options.position();
                 id_of_new(word)?;
-                if sender.is_some() {
+                if sender.is_some() && !is_passed_on {
                     return Err(text(
                         "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
                     ));
@@ -113,7 +116,7 @@ impl<'a> TrimArguments<'a> {
                 _ => Err(text("ERR syntax error, XTRIM must be called with a trimming strategy")),
             };
         };
-        if limit.is_some() && !is_approximate {
+        if limit.is_some() && !is_approximate && !is_passed_on {
             return Err(text(NOT_APPROXIMATE));
         }
         // Approximate trimming stops after this many entries, so that no command takes long. The next entry
@@ -132,7 +135,8 @@ impl<'a> TrimArguments<'a> {
 /// [LIMIT count]] *|id field value [field value …]
 pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let TrimArguments { trim, sender, must_exist, id_at } = TrimArguments::parse(arguments, true)?;
+    let TrimArguments { trim, sender, must_exist, id_at } =
+        TrimArguments::parse(arguments, true, data.is_being_filled())?;
     let fields = arguments.get(id_at + 1..).unwrap_or_default();
     if fields.is_empty() || fields.len() % 2 == 1 {
         return Err(CommandError::wrong_arity(arguments));
@@ -148,7 +152,7 @@ pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Ok(());
     }
     let message = sender.map(|Sender { producer, name }| Message::new(producer, name, fields)).transpose()?;
-    if let (Some(message), Some(stream)) = (&message, stream)
+    if let (Some(message), Some(stream), None) = (&message, stream, wanted)
         && let Some(id) = message.earlier_entry(stream, now_ms)
     {
         reply_id(reply, id);
@@ -189,7 +193,7 @@ pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]
 pub fn xtrim(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let trim = TrimArguments::parse(arguments, false)?.trim;
+    let trim = TrimArguments::parse(arguments, false, data.is_being_filled())?.trim;
     let trimmed = trim.map_or(Ok(0), |trim| trim.apply(data, arguments[1]))?;
     reply.count(trimmed as usize);
     Ok(())

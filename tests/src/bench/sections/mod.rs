@@ -31,6 +31,8 @@ mod board;
 mod masters;
 /// Partitioned sorted sets.
 mod partitioned;
+/// The ways in from a running peer.
+mod import;
 /// The table on README's front page.
 mod front;
 
@@ -84,6 +86,7 @@ pub const SECTIONS: &[Section] = &[
         title: "A sorted set over several masters",
         run: partitioned::sorted_sets,
     },
+    Section { name: "import", title: "Moving in", run: import::ways_in },
     Section { name: "front", title: "README's table", run: front::table },
 ];
 
