@@ -14,7 +14,7 @@
 use holdfast_ids::DatabaseId;
 use holdfast_storage::log::{RecordView, view_checked_record};
 use holdfast_storage::mutation::{Bin, Expiry, ListEnd, Mutation, decode_body};
-use holdfast_storage::redis_payload::{self, FieldExpiry};
+use holdfast_storage::redis_payload::{self, Dialect};
 use holdfast_storage::types::stream::{Counters, StreamId};
 use holdfast_storage::types::{ValueRef, value_format};
 use holdfast_storage::{MOVING, is_note};
@@ -135,8 +135,13 @@ impl Commands {
         self.bytes.len()
     }
 
-    /// Adds what a payload has no place for that all servers read: expiry times of fields, and pending
-    /// entries without a consumer.
+    /// Adds a library of functions.
+    pub fn load_library(&mut self, code: &[u8]) {
+        self.add(&[b"FUNCTION", b"LOAD", b"REPLACE", code]);
+    }
+
+    /// Adds what a payload that all servers read has no place for: expiry times of fields, the counters of
+    /// streams, and pending entries without a consumer.
     pub fn complete(&mut self, database: DatabaseId, key: &[u8], value: ValueRef<'_>) {
         self.database = database;
         if let ValueRef::Hash(hash) = value
@@ -148,6 +153,12 @@ impl Commands {
             );
         }
         let ValueRef::Stream(stream) = value else { return };
+        if !stream.are_counters_evident() {
+            self.set_counters(key, stream.counters());
+            stream
+                .groups()
+                .for_each(|(name, group)| self.set_group(key, name, group.last_id(), group.entries_read()));
+        }
         for (name, group) in stream.groups() {
             for pending in group.longest_idle_first().take(group.released_len()) {
                 self.run(RELEASE, key, &[name, &digits(pending.id), &deliveries(pending.count)]);
@@ -159,6 +170,10 @@ impl Commands {
         let words: Vec<Bin<'_>> =
             fields.flat_map(|(at_ms, field)| [digits(at_ms).into(), field.into()]).collect();
         words.chunks(2 * FIELDS_AT_ONCE).for_each(|words| self.run(EXPIRE_FIELDS, key, words));
+    }
+
+    fn set_counters(&mut self, key: &[u8], Counters { last_id, added, max_deleted }: Counters) {
+        self.run(SET_COUNTERS, key, &[digits(last_id), digits(added), digits(max_deleted)]);
     }
 
     fn set_group(&mut self, key: &[u8], group: &[u8], last_id: StreamId, entries_read: Option<u64>) {
@@ -175,7 +190,7 @@ impl Commands {
             Expiry::At(at_ms) => at_ms.max(1),
             Expiry::Keep => return Err("a value was replaced, and its expiry was kept"),
         };
-        let payload = redis_payload::write_as(value.as_ref(), 0, FieldExpiry::LeftOut).unwrap_or_default();
+        let payload = redis_payload::write_as(value.as_ref(), 0, Dialect::Oldest).unwrap_or_default();
         self.add(&[b"RESTORE", key, &digits(at_ms), &payload, b"REPLACE", b"ABSTTL"]);
         self.complete(self.database, key, value.as_ref());
         Ok(())
@@ -254,9 +269,7 @@ impl Commands {
             }
             Mutation::StreamDelete { key, ids } => self.add_with(&[b"XDEL", key], &texts(ids)),
             Mutation::StreamTrim { key, count } => self.run(TRIM, key, &[digits(count)]),
-            Mutation::StreamSet { key, counters: Counters { last_id, added, max_deleted } } => {
-                self.run(SET_COUNTERS, key, &[digits(last_id), digits(added), digits(max_deleted)]);
-            }
+            Mutation::StreamSet { key, counters } => self.set_counters(key, *counters),
             Mutation::GroupSet { key, group, last_id, entries_read } => {
                 self.set_group(key, group, *last_id, *entries_read)
             }
@@ -345,7 +358,7 @@ pub fn translate(group: &[u8], lsn: holdfast_ids::Lsn, out: &mut Vec<u8>) -> Res
         read.map_err(|_| UNREADABLE).and(done)?;
     }
     commands.database = DatabaseId::ZERO;
-    libraries.iter().for_each(|code| commands.add(&[b"FUNCTION", b"LOAD", b"REPLACE", code]));
+    libraries.iter().for_each(|code| commands.load_library(code));
     let bytes = commands.take()?;
     match commands.count {
         // So each offset belongs to one place, and the master's notes tell an idle follower that it lives.

@@ -7,7 +7,7 @@ use std::io;
 use holdfast_ids::DatabaseId;
 use holdfast_storage::is_note;
 use holdfast_storage::log::ReplyPoint;
-use holdfast_storage::redis_payload::FieldExpiry;
+use holdfast_storage::redis_payload::Dialect;
 use holdfast_storage::redis_payload::file::{Checksum, PartWriter};
 use holdfast_storage::store::{SnapshotError, TemporaryFile};
 use holdfast_storage::types::ValueRef;
@@ -46,9 +46,9 @@ pub fn make_file(
 ) -> Result<File, Box<dyn std::error::Error + Send + Sync>> {
     let store = &*node.store;
     let mut writer = PartWriter::new(match node.config.snapshot().rdb_format {
-        _ if !wishes.is_file_only => FieldExpiry::LeftOut,
-        RdbFormat::Redis => FieldExpiry::AsRedis,
-        RdbFormat::Valkey => FieldExpiry::AsValkey,
+        _ if !wishes.is_file_only => Dialect::Oldest,
+        RdbFormat::Redis => Dialect::Redis,
+        RdbFormat::Valkey => Dialect::Valkey,
     });
     let new_file = || store.temporary_file().map_err(SnapshotError::File);
     let append =
@@ -59,9 +59,10 @@ pub fn make_file(
     snapshot.read(|database, key, value, expires_at_ms| {
         match (database, value) {
             (DatabaseId::SYSTEM, ValueRef::String(stored)) if !is_note(key) && key != STORED_KEY => {
-                writer.library(
-                    &library_format::decode(stored.bytes(&mut itoa::Buffer::new())).ok_or(UNREADABLE)?.1,
-                );
+                let (_, code) =
+                    library_format::decode(stored.bytes(&mut itoa::Buffer::new())).ok_or(UNREADABLE)?;
+                // A follower that cannot load its file has lost its data. One that refuses a command goes on.
+                if wishes.is_file_only { writer.library(&code) } else { completing.load_library(&code) }
             }
             _ if database == DatabaseId::SYSTEM || wishes.is_functions_only => {}
             _ if is_partitioned(Some(value)) => {

@@ -43,6 +43,8 @@ struct KeyPattern {
     /// Every key that matches has these bits in its [`head`], under this mask.
     head: u64,
     mask: u64,
+    /// And every key that has them matches. No pattern has a zero, so a key that is too short has others.
+    is_all_head: bool,
 }
 
 /// The first eight bytes, or fewer with zeros behind them.
@@ -53,14 +55,10 @@ fn head(key: &[u8]) -> u64 {
 }
 
 impl KeyPattern {
-    /// For a key whose head fits.
-    #[inline]
+    #[inline(never)]
     fn matches(&self, key: &[u8]) -> bool {
         match self.text.as_bytes() {
-            [prefix @ .., _] if self.is_prefix => {
-                // No pattern has a zero, so a key that is too short has another head.
-                prefix.len() <= size_of::<u64>() || key.starts_with(prefix)
-            }
+            [prefix @ .., _] if self.is_prefix => key.starts_with(prefix),
             pattern => glob::matches(pattern, key),
         }
     }
@@ -152,8 +150,10 @@ impl Selector {
         }
         let is_prefix = text.strip_suffix('*').is_some_and(|prefix| !prefix.contains(['*', '?', '[', '\\']));
         let prefix = &text.as_bytes()[..if is_prefix { text.len() - 1 } else { 0 }];
+        let is_all_head = is_prefix && prefix.len() <= size_of::<u64>();
         let mask = head(&vec![0xff; prefix.len()]);
-        let pattern = KeyPattern { text: text.to_owned(), access, is_prefix, head: head(prefix), mask };
+        let pattern =
+            KeyPattern { text: text.to_owned(), access, is_prefix, head: head(prefix), mask, is_all_head };
         match known {
             _ if (text, access) == ("*", Access::BOTH) => self.keys = vec![pattern],
             Some(index) => self.keys[index] = pattern,
@@ -283,9 +283,16 @@ impl Selector {
     #[inline(always)]
     pub(super) fn allows_key(&self, key: &[u8], wanted: Access) -> bool {
         let head = head(key);
-        self.keys.iter().any(|pattern| {
-            head & pattern.mask == pattern.head && pattern.access.covers(wanted) && pattern.matches(key)
-        })
+        // With `any` the compiler keeps the closure apart, which takes a third more instructions.
+        for pattern in &self.keys {
+            if head & pattern.mask == pattern.head
+                && pattern.access.covers(wanted)
+                && (pattern.is_all_head || pattern.matches(key))
+            {
+                return true;
+            }
+        }
+        false
     }
 
     fn has_all_channels(&self) -> bool {

@@ -21,7 +21,7 @@ use super::checksum::{crc64_after, seal};
 use super::kinds::{
     ARRAY, MODULE_VALUE, VERSION, VERSION_7_0, VERSION_MAX, VERSION_OF_VALKEY, first_version,
 };
-use super::write::FieldExpiry;
+use super::write::Dialect;
 use super::{read, write};
 use crate::types::{Value, ValueRef};
 
@@ -298,14 +298,14 @@ pub fn libraries_of_dump(payload: &[u8]) -> Option<Vec<Vec<u8>>> {
 /// them all.
 pub struct PartWriter {
     out: Writer,
-    form: FieldExpiry,
+    form: Dialect,
     version: u16,
     database: Option<u8>,
 }
 
 impl PartWriter {
-    /// Writes fields that expire in this form.
-    pub fn new(form: FieldExpiry) -> Self {
+    /// Writes values for these servers.
+    pub fn new(form: Dialect) -> Self {
         Self { out: Writer::default(), form, version: VERSION, database: None }
     }
 
@@ -388,11 +388,9 @@ mod tests {
         hash.set(b"f", &vec![7; 3 * READ_BYTES]);
         hash.set_expiry(b"f", Some(5));
         let hash = ValueRef::Hash(&hash);
-        for (form, head) in [
-            (FieldExpiry::AsRedis, "REDIS0012"),
-            (FieldExpiry::AsValkey, "VALKEY080"),
-            (FieldExpiry::LeftOut, "REDIS0010"),
-        ] {
+        for (form, head) in
+            [(Dialect::Redis, "REDIS0012"), (Dialect::Valkey, "VALKEY080"), (Dialect::Oldest, "REDIS0010")]
+        {
             let mut parts = PartWriter::new(form);
             parts.library(b"code");
             parts.key(3, b"k", hash, Some(9));
@@ -407,13 +405,13 @@ mod tests {
                 (&b"code"[..], 3, &b"k"[..], Some(9))
             );
             let restored = digest::of_value(super::super::read(&key.payload).unwrap().as_ref());
-            assert_eq!(restored == digest::of_value(hash), form != FieldExpiry::LeftOut);
+            assert_eq!(restored == digest::of_value(hash), form != Dialect::Oldest);
         }
     }
 
     #[test]
     fn a_file_that_is_cut_short_or_has_a_wrong_bit_is_refused() {
-        let mut parts = PartWriter::new(FieldExpiry::AsRedis);
+        let mut parts = PartWriter::new(Dialect::Redis);
         parts.key(0, b"key", Value::string(b"value").as_ref(), Some(9));
         let file = file_of(parts);
         assert!(file.starts_with(b"REDIS0009") && items(&file).is_ok());

@@ -59,7 +59,7 @@ use crate::types::{Value, ValueRef};
 
 use bytes::Reader;
 use kinds::{VERSION_MAX, VERSION_OF_VALKEY};
-pub use write::FieldExpiry;
+pub use write::Dialect;
 
 /// Why a payload was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -92,11 +92,11 @@ pub fn read(payload: &[u8]) -> Result<Value, PayloadFault> {
 
 /// The payload of a value as it is at `now_ms`; `None` for a hash whose fields have all expired.
 pub fn write(value: ValueRef<'_>, now_ms: u64) -> Option<Vec<u8>> {
-    write_as(value, now_ms, FieldExpiry::AsRedis)
+    write_as(value, now_ms, Dialect::Redis)
 }
 
-/// As [`write`], with this form of fields that expire.
-pub fn write_as(value: ValueRef<'_>, now_ms: u64, form: FieldExpiry) -> Option<Vec<u8>> {
+/// As [`write`], for these servers.
+pub fn write_as(value: ValueRef<'_>, now_ms: u64, form: Dialect) -> Option<Vec<u8>> {
     write::value(value, now_ms, form).map(seal)
 }
 

@@ -190,12 +190,10 @@ fn read_group(kind: u8, reader: &mut Reader<'_>, stream: &mut Stream) -> Option<
     (stream.group(&group)?.pending_len() == pending.len()).then_some(())
 }
 
-/// Writes a stream with its type.
-pub fn write(stream: &Stream, writer: &mut Writer) {
+/// Writes a stream with its type; with its counters only if it `may_have_counters`.
+pub fn write(stream: &Stream, may_have_counters: bool, writer: &mut Writer) {
     let Counters { last_id, added, max_deleted } = stream.counters();
-    let has_counters = added != stream.len() as u64
-        || max_deleted != StreamId::MIN
-        || stream.groups().any(|(_, group)| group.entries_read() != stream.added_up_to(group.last_id()));
+    let has_counters = may_have_counters && !stream.are_counters_evident();
     writer.0.push(if has_counters { STREAM_7_0 } else { STREAM });
     let nodes = nodes(stream);
     writer.number(nodes.len() as u64);

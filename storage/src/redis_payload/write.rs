@@ -5,19 +5,19 @@ use super::kinds::{EXPIRING_HASH, HASH, LIST, SET, SORTED_SET, STRING, VALKEY_EX
 use super::stream;
 use crate::types::{Hash, ValueRef};
 
-/// How the expiry times of a hash's fields are written. No form is read by both Redis and Valkey.
+/// For which servers a value is written. No form of fields that expire is read by both Redis and Valkey.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FieldExpiry {
-    /// As Redis 7.4 does.
-    AsRedis,
-    /// As Valkey 9 does.
-    AsValkey,
-    /// Not at all.
-    LeftOut,
+pub enum Dialect {
+    /// Fields that expire are written as by Redis 7.4.
+    Redis,
+    /// They are written as by Valkey 9.
+    Valkey,
+    /// For all servers from Redis 5 on: without the expiry times of fields, and the counters of streams.
+    Oldest,
 }
 
 /// The type and the contents; `None` for a hash whose fields have all expired at `now_ms`.
-pub fn value(value: ValueRef<'_>, now_ms: u64, form: FieldExpiry) -> Option<Vec<u8>> {
+pub fn value(value: ValueRef<'_>, now_ms: u64, form: Dialect) -> Option<Vec<u8>> {
     let mut writer = Writer::default();
     let begin = |writer: &mut Writer, kind, count: usize| {
         writer.0.push(kind);
@@ -44,18 +44,18 @@ pub fn value(value: ValueRef<'_>, now_ms: u64, form: FieldExpiry) -> Option<Vec<
             }
         }
         ValueRef::Hash(fields) => hash(&mut writer, fields, now_ms, form)?,
-        ValueRef::Stream(entries) => stream::write(entries, &mut writer),
+        ValueRef::Stream(entries) => stream::write(entries, form != Dialect::Oldest, &mut writer),
     }
     Some(writer.0)
 }
 
-fn hash(writer: &mut Writer, hash: &Hash, now_ms: u64, form: FieldExpiry) -> Option<()> {
+fn hash(writer: &mut Writer, hash: &Hash, now_ms: u64, form: Dialect) -> Option<()> {
     let live = hash.at(now_ms)?;
     let mut first_ms = None;
-    if hash.volatile_len() > 0 && form != FieldExpiry::LeftOut {
+    if hash.volatile_len() > 0 && form != Dialect::Oldest {
         first_ms = live.iter().filter_map(|(field, _)| hash.expiry_ms(field)).min();
     }
-    let is_valkeys = first_ms.take_if(|_| form == FieldExpiry::AsValkey).is_some();
+    let is_valkeys = first_ms.take_if(|_| form == Dialect::Valkey).is_some();
     match first_ms {
         Some(first_ms) => {
             writer.0.push(EXPIRING_HASH);

@@ -157,3 +157,14 @@ pub fn redis_payload(input: &[u8]) {
         assert_eq!(value_format::encoded_len(value.as_ref()), value_format::encoded_len(again.as_ref()));
     }
 }
+
+/// The parts of an RDB file. RESTORE takes what is read of a key.
+pub fn redis_file(input: &[u8]) {
+    let file = [b"REDIS0014", input].concat();
+    let mut reader = redis_payload::file::FileReader::new(&file[..]).expect("the head is right");
+    while let Ok(Some(item)) = reader.next_item() {
+        if let redis_payload::file::Item::Key(key) = item {
+            assert!(key.payload.is_empty() || redis_payload::read(&key.payload).is_ok());
+        }
+    }
+}

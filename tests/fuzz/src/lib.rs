@@ -21,7 +21,7 @@ pub mod mutate;
 pub type Target = fn(&[u8]);
 
 /// All targets; the corpus of each is in `corpus/<name>.hex`.
-pub const TARGETS: [(&str, Target); 19] = [
+pub const TARGETS: [(&str, Target); 20] = [
     ("value", disk::value),
     ("mutations", disk::mutations),
     ("log-record", disk::log_record),
@@ -41,4 +41,5 @@ pub const TARGETS: [(&str, Target); 19] = [
     ("resp-replies", clients::replies),
     ("redis-conf", clients::redis_conf),
     ("redis-payload", clients::redis_payload),
+    ("redis-file", clients::redis_file),
 ];

@@ -158,6 +158,13 @@ impl Stream {
         }
     }
 
+    /// Whether the counters, and those of the groups, are what one would estimate from the entries alone.
+    pub fn are_counters_evident(&self) -> bool {
+        self.counters.added == self.len() as u64
+            && self.counters.max_deleted == StreamId::MIN
+            && self.groups().all(|(_, group)| group.entries_read() == self.added_up_to(group.last_id()))
+    }
+
     /// Whether no entry after `id` was deleted or trimmed, so that counting on from `id` gives the right
     /// number.
     fn is_whole_after(&self, id: StreamId) -> bool {
