@@ -161,14 +161,14 @@ fn a_switch_that_finds_a_difference_or_takes_too_long_is_undone_and_cancel_opens
 }
 
 #[test]
-fn source_and_target_never_both_take_writes_whenever_the_import_is_killed() {
+fn source_and_target_never_both_take_writes_whenever_the_import_is_stopped() {
     let Some(peer) = all_peers().pop() else { return };
     let (source, target) = (server(&peer, "switches", &[]), lone_node("switches"));
     let (from, mut rng) = (url(&source), fastrand::Rng::with_seed(1));
     for round in 0..if is_long_run() { 40 } else { 6 } {
         let writer = Writer::start(&[source.port], false);
         let options = ["--switch", "--max-pause", "2s"];
-        let running = Import::start(&from, &target, &options);
+        let mut running = Import::start(&from, &target, &options);
         // The fence is noted just before the pause.
         let mut asking = target.client();
         wait_for("the switch to begin", PATIENCE, || {
@@ -179,8 +179,11 @@ fn source_and_target_never_both_take_writes_whenever_the_import_is_killed() {
             };
             (!(0..2000).any(is_noted)).then(|| running.screen())
         });
-        std::thread::sleep(std::time::Duration::from_micros(rng.u64(..20_000)));
-        drop(running);
+        std::thread::sleep(std::time::Duration::from_micros(
+            rng.u64(..if round % 2 == 0 { 20_000 } else { 1 }),
+        ));
+        // One that only stands still goes on after another has switched.
+        running.signal(if round % 3 == 1 { "STOP" } else { "KILL" });
         let is_open = call(&target, "DEL nothing") == "0";
         assert!(
             !is_open || call(&source, "CONFIG GET min-replicas-to-write").ends_with("100000"),
@@ -190,6 +193,8 @@ fn source_and_target_never_both_take_writes_whenever_the_import_is_killed() {
             writer.wait_for_more();
         }
         Import::start(&from, &target, &[&["--switch"], &LONG_PAUSE[..]].concat()).end(true);
+        running.signal("CONT");
+        wait_for("the first run's end", PATIENCE, || (!running.has_ended()).then(|| running.screen()));
         assert_numbered(&[&target], writer.stop());
         assert!(call(&source, "SET k v").starts_with("NOREPLICAS"));
         assert_same("all keys", &[&source], &[&target], details(&peer));

@@ -207,14 +207,24 @@ impl Import {
         Self { child, screen }
     }
 
+    pub fn signal(&self, name: &str) {
+        Command::new("sh")
+            .args(["-c", &format!("kill -{name} {}", self.child.id())])
+            .output()
+            .expect("a shell");
+    }
+
+    pub fn has_ended(&mut self) -> bool {
+        self.child.try_wait().expect("it can be asked").is_some()
+    }
+
     pub fn screen(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(self.screen.path()).expect("it is there")).into_owned()
     }
 
     pub fn wait_for(&mut self, text: &str) {
         wait_for(text, PATIENCE, || {
-            let (has_ended, screen) =
-                (self.child.try_wait().expect("it can be asked").is_some(), self.screen());
+            let (has_ended, screen) = (self.has_ended(), self.screen());
             assert!(screen.contains(text) || !has_ended, "it has ended without {text:?}:\n{screen}");
             (!screen.contains(text)).then_some(screen)
         });
@@ -234,9 +244,7 @@ impl Import {
 
     /// Waits for its end, and returns what it has printed.
     pub fn end(mut self, succeeds: bool) -> String {
-        wait_for("its end", PATIENCE, || {
-            self.child.try_wait().expect("it can be asked").is_none().then(|| self.screen())
-        });
+        wait_for("its end", PATIENCE, || (!self.has_ended()).then(|| self.screen()));
         assert_eq!(self.child.wait().expect("it has ended").success(), succeeds, "{}", self.screen());
         self.screen()
     }

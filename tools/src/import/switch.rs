@@ -18,7 +18,7 @@ use super::compare::Comparison;
 use super::fence::{self, Fence};
 use super::live::{Live, moves_slots};
 use super::servers::Servers;
-use super::target::Target;
+use super::target::{State, Target};
 use crate::nodes::{NodeClient, parse_address};
 
 /// The pause is asked for this much longer than it may last, for the fence and the hook.
@@ -94,6 +94,7 @@ impl Switch<'_> {
         let found = match prepared {
             Ok(found) => found,
             Err(error) => {
+                ensure!(!self.is_fence_of_another(), "another holdfast import has taken over");
                 fence::lift(self.source, &fence.note)
                     .with_context(|| format!("the switch has failed ({error:#})"))?;
                 masters[0].note(run, fence::LANE, &fence.note, "")?;
@@ -103,7 +104,9 @@ impl Switch<'_> {
         let summary = format!("{:.2} s without writes. {found}", paused.elapsed().as_secs_f64());
         for (index, master) in masters.iter_mut().enumerate() {
             let Err(error) = master.change(&["END", run, &summary]) else { continue };
-            if index == 0 && master.change(&["STATE"]).is_ok_and(|state| state.get("phase") == "cancelled") {
+            let is_given_up = |state: State| state.get("phase") == "cancelled" || state.get("run") != run;
+            if index == 0 && master.change(&["STATE"]).is_ok_and(is_given_up) {
+                ensure!(!self.is_fence_of_another(), error);
                 fence::lift(self.source, &fence.note)?;
                 return Err(error);
             }
@@ -125,6 +128,17 @@ impl Switch<'_> {
         );
         let finished = hooked.and(left).and_then(|_| masters[0].note(run, FINISHED, "", &lines.join("\n")));
         Ok(Outcome::Switched(lines, finished.map(drop)))
+    }
+
+    /// Whether another process has switched, or is switching, while this one stood still. Its fence must
+    /// stay. A target that does not answer at once must not keep the source fenced.
+    fn is_fence_of_another(&self) -> bool {
+        let is_of_another = |state: State| {
+            state.get("run") != self.target.run
+                && state.get("phase") != "cancelled"
+                && !state.at(fence::LANE).is_empty()
+        };
+        self.target.glance().is_ok_and(is_of_another)
     }
 
     /// Waits until the target has all that these masters have now.

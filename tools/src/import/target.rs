@@ -12,7 +12,7 @@ use redis::Value;
 
 use super::connections::text_of;
 use super::servers::{Layout, Servers};
-use crate::nodes::NodeClient;
+use crate::nodes::{NodeClient, parse_address};
 
 /// For so long a shard may be without a master.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -121,6 +121,13 @@ impl Target {
         Ok(states)
     }
 
+    /// The state at the first shard, if the node that was its master answers within a second.
+    pub fn glance(&self) -> Result<State> {
+        let (host, port) = parse_address(&self.layout.masters[0])?;
+        let mut node = NodeClient::connect_within(Duration::from_secs(1), &host, port, &self.servers.login)?;
+        node.call(&["HF.FILL", "STATE"]).map(State)
+    }
+
     /// Sends the same to all masters. The first one decides between a switch and `--cancel`.
     pub fn change_all(self: &Arc<Self>, words: &[&str]) -> Result<Vec<State>> {
         self.masters().iter_mut().map(|master| master.change(words)).collect()
@@ -147,11 +154,12 @@ impl Master {
     /// Waits for the answer to the last request; nil when it was taken before.
     pub fn answer(&mut self) -> Result<Value> {
         let Some(request) = self.unanswered.take() else { return Ok(Value::Nil) };
-        let (began, mut has_failed) = (Instant::now(), false);
+        let (began, mut has_failed, target) = (Instant::now(), false, self.target.clone());
         loop {
             let why = match self.receive(&request) {
                 Ok((Value::ServerError(error), address)) => {
                     let text = format!("{address}: {}", text_of(&error));
+                    target.trouble.lock().take_if(|_| has_failed && !PASSING.contains(&error.code()));
                     ensure!(error.code() != "STALE", StartOver(text));
                     let hint = match text.contains("DB index") || text.contains("SELECT") {
                         true => {
@@ -163,7 +171,7 @@ impl Master {
                     anyhow!(text)
                 }
                 Ok((answer, _)) => {
-                    self.target.trouble.lock().take_if(|_| has_failed);
+                    target.trouble.lock().take_if(|_| has_failed);
                     return Ok(answer);
                 }
                 Err(error) => error,
