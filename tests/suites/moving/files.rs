@@ -1,4 +1,4 @@
-//! `holdfast import` from the files of real servers.
+//! `holdfast import` from the files of real servers, and key by key.
 
 use holdfast_tests::cluster::text_of;
 
@@ -67,4 +67,23 @@ fn a_file_that_is_damaged_or_has_keys_of_modules_leaves_the_target_empty_and_ope
         succeeds && text.contains("left out: keys of type ReJSON-RL: 1") && call(&target, "GET k") == "v",
         "{text}"
     );
+}
+
+#[test]
+fn key_by_key_functions_come_along_and_so_does_the_expiry_of_fields_in_a_hash_that_goes_in_pieces() {
+    for peer in all_peers() {
+        let (source, target) = (server(&peer, "by-key", &["--rdbcompression", "no"]), lone_node("by-key"));
+        let fill = "for i = 1, 3000 do redis.call('HSET', 'h', i, string.rep('x', 400)) end \
+            redis.pcall('HEXPIRE', 'h', 900, 'FIELDS', 2, 7, 2900) return 0";
+        source.client().call(&["EVAL", fill, "0"]);
+        source.client().call(&[
+            "FUNCTION",
+            "LOAD",
+            "#!lua name=l\nredis.register_function('f', function() end)",
+        ]);
+        call(&target, "CONFIG SET proto-max-bulk-len 1mb");
+        let output = import(&target, &["--from", &source.address().to_string()]);
+        assert!(output.status.success(), "{peer}: {}", text_of(&output));
+        assert_eq!(assert_same(&peer.to_string(), &[&source], &[&target], details(&peer)), 2);
+    }
 }

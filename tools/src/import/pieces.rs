@@ -1,5 +1,5 @@
 //! Copies a key piece by piece with the commands of its type. For targets that do not take the source's
-//! payload, such as one that was made by a newer Redis. The expiry times of a hash's fields are lost.
+//! payload, such as one that was made by a newer Redis.
 //!
 //! The pieces are collected under another name in the same slot. The key takes its name when it is complete,
 //! in one step. So an import that is cancelled leaves no half key, and does not cost the target's old value.
@@ -119,11 +119,39 @@ fn collect(source: &mut Source, pieces: &mut Pieces<'_>, name: &[u8], kind: &str
         };
         if !part.is_empty() {
             pieces.add(add, &part)?;
+            if kind == "hash" {
+                copy_expiry_of_fields(source, pieces, name, &part)?;
+            }
         }
         if is_last {
             return Ok(());
         }
     }
+}
+
+/// `pairs` are fields and values that were added just now.
+fn copy_expiry_of_fields(
+    source: &mut Source,
+    pieces: &mut Pieces<'_>,
+    name: &[u8],
+    pairs: &[Vec<u8>],
+) -> Result<()> {
+    let fields: Vec<&Vec<u8>> = pairs.iter().step_by(2).collect();
+    let question = command("HPEXPIRETIME", name).arg("FIELDS").arg(fields.len()).arg(&fields).clone();
+    let times: Vec<i64> = match source.ask(&[question]) {
+        Ok((times,)) => times,
+        // No field expires at such a server.
+        Err(_) if source.refusal().is_some_and(|answer| text_of(answer).contains("unknown command")) => {
+            Vec::new()
+        }
+        Err(error) => return Err(error),
+    };
+    for (field, at_ms) in fields.into_iter().zip(times).filter(|(_, at_ms)| *at_ms > 0) {
+        pieces.add_command(
+            command("HPEXPIREAT", &pieces.name).arg(at_ms).arg("FIELDS").arg(1).arg(field).clone(),
+        )?;
+    }
+    Ok(())
 }
 
 /// The pieces of a key that is not complete yet.
