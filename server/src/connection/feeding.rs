@@ -149,7 +149,14 @@ impl Feeding<'_> {
         // After SYNC a client says nothing, so what was sent counts.
         let is_silent = self.connection.session.follower.goes_on_at.is_none();
         loop {
-            let (now_ms, place, safe) = (platform::monotonic_ms(), self.follower.place, safe_lsn(&self.node));
+            // A former master may have records that its shard has given up, until it has met its successor.
+            let is_adrift = self
+                .node
+                .peers()
+                .and_then(|peers| peers.master_link())
+                .is_some_and(|link| !link.state.is_up());
+            let safe = if is_adrift { feed.place.lsn } else { safe_lsn(&self.node) };
+            let (now_ms, place) = (platform::monotonic_ms(), self.follower.place);
             let is_note_due =
                 noted_ms == 0 || now_ms >= noted_ms + NOTE_MS || place.offset >= noted.offset + NOTE_BYTES;
             let mut commands = Ok(Vec::new());

@@ -56,8 +56,10 @@ fn random_commands_of_each_server_arrive_in_a_cluster() {
 #[test]
 fn nothing_is_lost_or_doubled_when_the_import_the_link_a_master_and_the_source_fail() {
     let Some(peer) = all_peers().pop() else { return };
-    let (mut cluster, mut source) =
-        (target_cluster("failures"), server(&peer, "failures", &["--appendonly", "yes"]));
+    let (mut cluster, mut source) = (
+        target_cluster("failures"),
+        server(&peer, "failures", &["--appendonly", "yes", "--appendfsync", "no"]),
+    );
     call(&source, "DEBUG POPULATE 3000");
     call(&source, "BGREWRITEAOF");
     let (writer, from) = (Writer::start(&[source.port], false), url(&source));
@@ -112,6 +114,10 @@ fn a_cluster_is_followed_through_a_failover_and_a_moving_slot() {
     source.restart(master);
     source.wait_until_whole();
     writer.wait_for_more();
+    // The import has got over the failover.
+    let marker = source.key_served_by(replica, "marker");
+    wait_for_answer(&source.nodes[replica], &format!("SET {marker} there"), "OK");
+    wait_for_answer(&target, &format!("GET {marker}"), "there");
     let other = source.shards(0).into_iter().find(|(master, _)| *master != replica).unwrap().0;
     let (from, to) = (source.id(other), source.id(replica));
     let address = source.nodes[replica].address().to_string();
@@ -120,10 +126,10 @@ fn a_cluster_is_followed_through_a_failover_and_a_moving_slot() {
         let output = redis_cli(&[&["--cluster", "reshard", &address], &options[..]].concat());
         (!output.status.success()).then(|| text_of(&output))
     });
-    running.wait_for("the copy begins again: slots");
+    running.wait_for("slots");
     running.switch(&target);
     writer.stop();
-    assert_eq!(assert_same("all keys", &masters(&source), &[&target], details(&peer)), 27);
+    assert_eq!(assert_same("all keys", &masters(&source), &[&target], details(&peer)), 28);
     assert!(
         source.nodes.iter().all(|node| call(node, "CONFIG GET min-replicas-to-write").ends_with("100000"))
     );
@@ -167,6 +173,7 @@ fn source_and_target_never_both_take_writes_whenever_the_import_is_stopped() {
     let (from, mut rng) = (url(&source), fastrand::Rng::with_seed(1));
     for round in 0..if is_long_run() { 40 } else { 6 } {
         let writer = Writer::start(&[source.port], false);
+        writer.wait_for_more();
         let options = ["--switch", "--max-pause", "2s"];
         let mut running = Import::start(&from, &target, &options);
         // The fence is noted just before the pause.

@@ -94,6 +94,8 @@ impl Switch<'_> {
         let found = match prepared {
             Ok(found) => found,
             Err(error) => {
+                // First, because the next question may take seconds. `lift` reports a server that has failed.
+                fence.masters.iter_mut().for_each(|master| drop(master.call::<()>(&["CLIENT", "UNPAUSE"])));
                 ensure!(!self.is_fence_of_another(), "another holdfast import has taken over");
                 fence::lift(self.source, &fence.note)
                     .with_context(|| format!("the switch has failed ({error:#})"))?;
@@ -131,7 +133,7 @@ impl Switch<'_> {
     }
 
     /// Whether another process has switched, or is switching, while this one stood still. Its fence must
-    /// stay. A target that does not answer at once must not keep the source fenced.
+    /// stay. A target that does not answer must not keep the source fenced.
     fn is_fence_of_another(&self) -> bool {
         let is_of_another = |state: State| {
             state.get("run") != self.target.run

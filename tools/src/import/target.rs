@@ -12,7 +12,7 @@ use redis::Value;
 
 use super::connections::text_of;
 use super::servers::{Layout, Servers};
-use crate::nodes::{NodeClient, parse_address};
+use crate::nodes::NodeClient;
 
 /// For so long a shard may be without a master.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -121,11 +121,9 @@ impl Target {
         Ok(states)
     }
 
-    /// The state at the first shard, if the node that was its master answers within a second.
+    /// The state at the first shard, if the node that was its master answers. It is asked only once.
     pub fn glance(&self) -> Result<State> {
-        let (host, port) = parse_address(&self.layout.masters[0])?;
-        let mut node = NodeClient::connect_within(Duration::from_secs(1), &host, port, &self.servers.login)?;
-        node.call(&["HF.FILL", "STATE"]).map(State)
+        self.servers.connect(&self.layout.masters[0])?.call(&["HF.FILL", "STATE"]).map(State)
     }
 
     /// Sends the same to all masters. The first one decides between a switch and `--cancel`.
