@@ -408,9 +408,18 @@ fn is_write(client: &mut Client, name: &str) -> bool {
 #[test]
 fn commands_without_the_write_flag_change_nothing_on_a_replica() {
     /// Commands that are not tried. They change the node's role or settings, end the node, or leave a client
-    /// without answers.
-    const NOT_ASKED: [&str; 7] =
-        ["shutdown", "replicaof", "slaveof", "config|set", "client|reply", "client|pause", "quit"];
+    /// without answers that it can read.
+    const NOT_ASKED: [&str; 9] = [
+        "shutdown",
+        "replicaof",
+        "slaveof",
+        "config|set",
+        "client|reply",
+        "client|pause",
+        "quit",
+        "sync",
+        "psync",
+    ];
     let Pair { one, two, _directory } = pair(|_| Vec::new());
     let mut filling = Client::connect(one.port).expect("the node answers");
     for words in [

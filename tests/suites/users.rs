@@ -44,6 +44,7 @@ fn a_password_is_changed_on_all_nodes_at_once_and_outlasts_failovers_and_restart
 
     let (master, replica) = cluster.shards(0)[0];
     let key = cluster.key_served_by(master, "key");
+    cluster.wait_caught_up(master, replica);
     cluster.kill9(master);
     cluster.wait_until_promoted(replica);
     assert_eq!(call(&mut cluster.client(replica), "ACL SETUSER app resetpass >last -del"), "OK");
