@@ -314,7 +314,7 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
     }
     // `false`: the batch was applied before, and the answer was lost.
     let is_due = |state: &State| {
-        // After the switch the import still notes what it has done at the source.
+        // After the switch the import may still move a lane, to note that its hook has run.
         if !(commands.is_empty() && field(state, "phase") == b"switched" && field(state, "run") == *run_name)
         {
             check_run(state, run_name, commands.is_empty())?;

@@ -207,7 +207,7 @@ pub struct Session {
     pub counted_error: Option<String>,
     /// What MONITOR has shown of the present request.
     pub monitor_lines: MonitorLines,
-    /// What it has asked for as a follower.
+    /// What the client has asked for with REPLCONF, PSYNC or SYNC.
     pub follower: Wishes,
 }
 

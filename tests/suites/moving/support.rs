@@ -242,7 +242,7 @@ impl Import {
         self.end(true)
     }
 
-    /// Waits for its end, and returns what it has printed.
+    /// Waits until the import ends. Returns its output.
     pub fn end(mut self, succeeds: bool) -> String {
         wait_for("its end", PATIENCE, || (!self.has_ended()).then(|| self.screen()));
         assert_eq!(self.child.wait().expect("it has ended").success(), succeeds, "{}", self.screen());

@@ -65,7 +65,7 @@ pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
     }
 }
 
-/// Waits for what the import does after the decision, and prints what it has printed.
+/// Waits until the running import has finished the switch, and repeats its last lines here.
 fn report_switch(target: &Arc<Target>, first: &mut Master) -> Result<()> {
     let began = Instant::now();
     loop {

@@ -1,6 +1,6 @@
 //! FORMAT: the fence that keeps clients from writing to the source after the switch, so that there are never
 //! two places that take writes. It is `min-replicas-to-write 100000` at the masters and at their replicas,
-//! which a failover may promote. What they had before is noted at the target first, for whoever lifts it.
+//! which a failover may promote. The import first notes their old settings at the target.
 //!
 //! ```text
 //! note = (address " " min-replicas-to-write " " min-replicas-max-lag ";")…
