@@ -9,9 +9,9 @@ use crate::blocking::BlockingCommand;
 use crate::command_table::{CommandId, Flag};
 use crate::commands::context::{DataHandler, NodeHandler};
 use crate::commands::{
-    acl, bits, checkpoints, client, cluster, command, command_log, config, connection, debug, failover, geo,
-    hashes, hot_keys, hyperloglog, info, keys, latency, lists, locks, memory, module, pubsub, replication,
-    sets, sort, sorted_sets, streams, strings, time, wait,
+    acl, archive, bits, checkpoints, client, cluster, command, command_log, config, connection, debug,
+    failover, geo, hashes, hot_keys, hyperloglog, info, keys, latency, lists, locks, memory, module, pubsub,
+    replication, sets, sort, sorted_sets, streams, strings, time, wait,
 };
 use crate::resp::Arguments;
 use crate::scripts::ScriptCommand;

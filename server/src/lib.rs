@@ -76,6 +76,10 @@ pub mod library_format;
 pub mod function_libraries;
 /// FORMAT: Redis servers that follow this node, and where each is in the log.
 pub mod followers;
+/// The numbers by which records name their writers.
+pub mod writer_numbers;
+/// How far the archive is.
+pub mod archive_state;
 /// One client's state.
 pub mod session;
 /// MONITOR.
@@ -84,6 +88,8 @@ pub mod monitors;
 pub mod route;
 /// The node: state that all workers share.
 pub mod node;
+/// Uploads to the archive, and makes backups.
+pub mod archiving;
 /// Checks that a client's user may run a command, or log in.
 pub mod permission;
 /// Stores changes of the users.

@@ -19,6 +19,7 @@ use holdfast_storage::store::Store;
 use tokio::sync::mpsc;
 
 pub use self::replicas::Acknowledged;
+use crate::archive_state::ArchiveState;
 use crate::clients::Clients;
 use crate::command_log::CommandLogs;
 use crate::config::SharedConfig;
@@ -43,6 +44,7 @@ use crate::stats::Stats;
 use crate::tracking::Tracking;
 use crate::users::Users;
 use crate::users::denials::Denials;
+use crate::writer_numbers::WriterNumbers;
 
 /// Parts of the node that its bus uses, too. They exist before the node does.
 pub struct BusParts {
@@ -97,6 +99,10 @@ pub struct Node {
     pub libraries: Libraries,
     /// Redis servers that follow this node.
     pub followers: Followers,
+    /// How far the archive is.
+    pub archive: ArchiveState,
+    /// The numbers by which records name their writers.
+    pub writer_numbers: WriterNumbers,
     /// Subscriptions to channels.
     pub channels: Arc<Channels>,
     /// Clients that run MONITOR.
@@ -170,6 +176,8 @@ impl Node {
             scripts: Scripts::default(),
             libraries: Libraries::default(),
             followers: Followers::default(),
+            archive: ArchiveState::default(),
+            writer_numbers: WriterNumbers::default(),
             channels,
             monitors: Monitors::default(),
             tracking: Arc::default(),
@@ -199,6 +207,7 @@ impl Node {
             config,
         };
         node.latency.configure(snapshot.latency_monitor_threshold);
+        node.archive.keep_log(&node.store, &snapshot);
         node.store.slots().set_observer(node.tracking.clone());
         let node = Arc::new(node);
         node.configure_tracking();

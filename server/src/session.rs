@@ -12,8 +12,11 @@ use foldhash::HashSet;
 use holdfast_ids::{DatabaseId, Lsn};
 use holdfast_storage::slots::Slots;
 use holdfast_storage::slots::WatchFlag;
+use tokio::sync::Mutex;
+use tokio::sync::mpsc::Receiver;
 
 pub use self::login::Login;
+use crate::archive_state::BackupObject;
 use crate::clients::{ClientInfo, memory_of_name};
 use crate::command_table::errors::CommandResult;
 use crate::command_table::{CommandError, CommandId};
@@ -24,6 +27,7 @@ use crate::resp::{Arguments, Protocol, ReplyWriter};
 use crate::slot_marks::Marked;
 use crate::stats::Stats;
 use crate::tracking::{Caching, TrackingMode};
+use crate::writer_numbers::Grant;
 
 /// A blocked client's position in the queue, and until when it waits. It is kept when the request is run
 /// again.
@@ -209,6 +213,10 @@ pub struct Session {
     pub monitor_lines: MonitorLines,
     /// What the client has asked for with REPLCONF, PSYNC or SYNC.
     pub follower: Wishes,
+    /// The number by which its records name it.
+    pub writer: Grant,
+    /// The objects of the backup that it makes (HF.ARCHIVE BACKUP).
+    pub backup: Option<Arc<Mutex<Receiver<BackupObject>>>>,
 }
 
 impl Session {
@@ -236,6 +244,8 @@ impl Session {
             counted_error: None,
             monitor_lines: MonitorLines::default(),
             follower: Wishes::default(),
+            writer: Grant::default(),
+            backup: None,
         }
     }
 
@@ -275,6 +285,12 @@ impl Session {
             Some(TrackingMode::OptOut) => self.caching != Caching::ThisRequest,
             Some(TrackingMode::Broadcast) | None => false,
         }
+    }
+
+    /// CLIENT SETNAME.
+    pub fn set_name(&mut self, name: &[u8]) {
+        *self.info.name.lock() = name.to_vec();
+        self.writer = Grant::default();
     }
 
     /// READONLY, or READWRITE.

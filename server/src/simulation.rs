@@ -1,12 +1,15 @@
 //! A whole node as tasks of a simulated host. It does what `start.rs` does, without threads, signals and
 //! systemd.
 
+use std::cell::RefCell;
 use std::ffi::OsString;
 use std::future::poll_fn;
 use std::path::Path;
 use std::sync::Arc;
 use std::task::Poll;
 
+use holdfast_archive::objects::Objects;
+use holdfast_archive::upload::{Settings, Uploader};
 use holdfast_storage::platform::simulation::world;
 use holdfast_storage::store::Store;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
@@ -15,13 +18,18 @@ use crate::config::{Invocation, SharedConfig};
 use crate::node::{BusParts, Node};
 use crate::users::Users;
 use crate::worker::Accepted;
-use crate::{housekeeping, listener, platform, start, worker_loop};
+use crate::{archiving, housekeeping, listener, platform, start, worker_loop};
 
 /// A thread that has shown no progress for this long counts as hanging, as with a real node's watchdog
 /// (`systemd.rs`).
 const HANGS_AFTER_MS: u64 = 5000;
 /// How often a worker that hangs looks whether it still does.
 const HANG_CHECK_MS: u64 = 10;
+
+thread_local! {
+    /// The storage to which the nodes of this thread's simulation upload, from their next start on.
+    pub static ARCHIVE: RefCell<Option<Arc<dyn Objects>>> = const { RefCell::new(None) };
+}
 
 /// Runs a node in cluster mode on the current simulated host until it is asked to stop. `arguments` are those
 /// of the command line. `opened` gets the node's data before any client does.
@@ -74,6 +82,9 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     }
     tokio::task::spawn_local(housekeeping::once_a_second(node.clone()));
     tokio::task::spawn_local(housekeeping::take_checkpoints(node.clone(), checkpoints));
+    if let Some(objects) = ARCHIVE.with_borrow(Option::clone) {
+        tokio::task::spawn_local(archive(node.clone(), objects));
+    }
     let request = node.shutdown.requested().await;
     let stopped = start::stop(&node, request).await;
     if let Some(peers) = node.peers() {
@@ -82,6 +93,19 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     // The node's other tasks get a moment to end by themselves.
     platform::sleep_ms(1).await;
     stopped
+}
+
+/// What the archive's thread does, with short times and small sizes, so that much happens.
+async fn archive(node: Arc<Node>, objects: Arc<dyn Objects>) {
+    let (mut uploader, settings) =
+        (Uploader::new(objects), Settings { delay_ms: 300, index_bytes: 8 << 20, is_backup: false });
+    loop {
+        node.store.set_needed_by_archive(Some(uploader.progress.archived.unwrap_or_default()), u64::MAX);
+        match uploader.step(&node.store, &|| archiving::role(&node), settings) {
+            Ok(has_more) => platform::sleep_ms(if has_more { 1 } else { archiving::PERIOD_MS }).await,
+            Err(_) => platform::sleep_ms(settings.delay_ms).await,
+        }
+    }
 }
 
 fn workers_hang() -> bool {

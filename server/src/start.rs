@@ -12,8 +12,8 @@ use holdfast_replication::standalone::STREAM_PORT_OFFSET;
 use holdfast_replication::{BusConfig, ServerCallbacks, StandaloneConfig, start_standalone};
 use holdfast_storage::checkpoint::manifest::ManifestError;
 use holdfast_storage::log::{LogConfig, OpenError};
-use holdfast_storage::platform::{panics, threads};
-use holdfast_storage::store::{Damage, Restart, Store, StoreConfig, StoreError};
+use holdfast_storage::platform::{files, panics, threads};
+use holdfast_storage::store::{Damage, NewDirectory, Restart, Store, StoreConfig, StoreError};
 use tokio::sync::mpsc::{self, UnboundedSender};
 
 use crate::config::{Config, Invocation, SharedConfig};
@@ -25,8 +25,8 @@ use crate::tls::Tls;
 use crate::users::Users;
 use crate::worker::Accepted;
 use crate::{
-    bus_address, bus_settings, file_limit, graceful_stop, housekeeping, huge_pages, listener, logging,
-    platform, secrets, systemd, worker_loop,
+    archiving, bus_address, bus_settings, file_limit, graceful_stop, housekeeping, huge_pages, listener,
+    logging, platform, secrets, systemd, worker_loop,
 };
 
 /// Connections of other nodes that may wait to be accepted.
@@ -87,6 +87,9 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     file_limit::apply(&snapshot);
     if let Err(error) = huge_pages::forbid_while_small() {
         tracing::info!(%error, "huge pages are left as the system has set them");
+    }
+    if files::exists(&Path::new(&snapshot.dir).join(NewDirectory::UNFINISHED)).unwrap_or(false) {
+        return Err(format!("holdfast restore has not finished {}: run it again", snapshot.dir));
     }
     let (store, restart) =
         open_store(&snapshot).map_err(|error| refusal_text(Path::new(&snapshot.dir), &error))?;
@@ -268,6 +271,7 @@ fn serve(
         tokio::spawn(housekeeping::once_a_second(node.clone()));
         tokio::spawn(housekeeping::take_checkpoints(node.clone(), checkpoints));
         tokio::spawn(housekeeping::scrub(node.clone()));
+        tokio::spawn(archiving::look_after(node.clone()));
         let ready = tokio::spawn(systemd::notify_when_ready(node.clone()));
         let request = tokio::select! {
             request = node.shutdown.requested() => request,
@@ -382,6 +386,7 @@ pub(crate) async fn stop(node: &Arc<Node>, request: ShutdownRequest) -> Result<(
     if let Err(error) = log.write_up_to(log.end().lsn).and_then(|()| log.sync()) {
         return Err(format!("the log could not be made durable at the stop: {error}"));
     }
+    archiving::upload_the_rest(node).await;
     if request.hand_over {
         tokio::join!(graceful_stop::leave_in_sync_set(node), graceful_stop::pass_vote_on(node));
     }

@@ -26,6 +26,8 @@ mod split_mutation;
 pub mod log;
 /// FORMAT: a value as Redis's DUMP and RESTORE encode it.
 pub mod redis_payload;
+/// FORMAT: who has made a record.
+pub mod writers;
 /// The changes of one command in one slot, encoded as log records.
 mod slot_records;
 /// Copies a slot as of one moment, step by step, while commands change it.
@@ -64,4 +66,4 @@ mod samples;
 
 pub use deferred_free::{deferred_free_counts, reset_deferred_free_counts};
 pub use platform::allocator::Allocator;
-pub use slot_moves::{FILLING, FOLLOWER, MOVING, is_note};
+pub use slot_moves::{FILLING, FOLLOWER, MOVING, MoveNote, is_note};

@@ -35,7 +35,7 @@ pub const FOLLOWER: &str = ":follower ";
 
 /// The value of the note [`MOVING`]. A shard's id is written as its 40 digits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum MoveNote {
+pub enum MoveNote {
     /// The slot moves to that shard.
     Out(ShardId),
     /// The slot comes from that shard; some of its data are here.
@@ -55,7 +55,7 @@ impl MoveNote {
     }
 
     /// Reads the note [`MOVING`]. `None` when the slot is not moving, or the note cannot be read.
-    pub(crate) fn of(notes: &Keyspace) -> Option<Self> {
+    pub fn of(notes: &Keyspace) -> Option<Self> {
         let Some(ValueRef::String(text)) = notes.peek(MOVING, 0) else { return None };
         let mut buffer = itoa::Buffer::new();
         let (kind, shard) = std::str::from_utf8(text.bytes(&mut buffer)).ok()?.split_once(' ')?;

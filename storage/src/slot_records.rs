@@ -8,6 +8,7 @@ use crate::log::{MORE_FOLLOWS, RECORD_HEADER_SIZE, RecordHeader, RecordKind, fin
 use crate::mutation::{BodyBuilder, Mutation};
 use crate::platform::sabotage::{self, Switch};
 use crate::split_mutation::split_mutation;
+use crate::writers::{self, WriterNumber};
 
 /// The records of one slot. Space for the record's header is left in front of each body, so that finishing a
 /// record moves no bytes. The memory is reused from command to command.
@@ -39,6 +40,7 @@ struct Mark {
 pub(crate) struct Stamp {
     pub(crate) epoch: Epoch,
     pub(crate) wall_clock_ms: u64,
+    pub(crate) writer: WriterNumber,
 }
 
 impl SlotRecords {
@@ -62,6 +64,19 @@ impl SlotRecords {
             self.undo_push(before);
             self.push_split(database, mutation, record_size);
         }
+    }
+
+    /// Adds a writer's note to the first record, or as a record before it.
+    #[cold]
+    pub(crate) fn push_writer(&mut self, key: &[u8], record_size: usize) {
+        let (select, note) = (Mutation::Database { database: DatabaseId::SYSTEM }, writers::note(key));
+        if self.full.is_empty() && self.last.len() + select.bytes_max() + note.bytes_max() <= record_size {
+            return self.put(DatabaseId::SYSTEM, &note);
+        }
+        let mut first = BodyBuilder::with_header_space(RECORD_HEADER_SIZE);
+        first.push(&select);
+        first.push(&note);
+        self.full.insert(0, first.take());
     }
 
     fn put(&mut self, database: DatabaseId, mutation: &Mutation<'_>) {
@@ -153,7 +168,7 @@ fn header(slot: SlotId, sequence: SlotSequence, stamp: Stamp, more_follow: bool)
     let more_follow = more_follow && !sabotage::is_on(Switch::ChangesLoggedSeparately);
     RecordHeader {
         kind: RecordKind::Mutations,
-        flags: if more_follow { MORE_FOLLOWS } else { 0 },
+        flags: stamp.writer.flags() | if more_follow { MORE_FOLLOWS } else { 0 },
         slot,
         epoch: stamp.epoch,
         sequence,

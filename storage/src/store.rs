@@ -31,10 +31,13 @@ mod full_copy;
 mod snapshot;
 /// Opens the data of a directory.
 mod open;
+/// Writes keys into a new data directory.
+mod new_directory;
 
 pub use checkpoints::CheckpointStats;
 pub use error::{Damage, StoreError};
 pub use full_copy::{CopyError, ReceivedImage, SendImageError};
+pub use new_directory::NewDirectory;
 pub use open::Restart;
 pub use receive::ReceiveError;
 pub use snapshot::{Snapshot, SnapshotError, TemporaryFile};

@@ -19,10 +19,11 @@ use crate::log::AppendError;
 use crate::mutation::{DecodeError, DeleteReason, Expiry, Mutation, decode_body};
 use crate::platform::clock;
 use crate::platform::sabotage::{self, Switch};
-use crate::slot_moves::{MOVING, MoveNote, ORDERED, TOKENS, next_token, ordered_to, tokens_above};
+use crate::slot_moves::{MOVING, MoveNote, ORDERED, ordered_to};
 use crate::slots::{LockedSlots, MoveState, Scratch, Slot};
 use crate::store::Store;
 use crate::types::value_format::VALUE_FORMAT_VERSION;
+use crate::writers::WriterNumber;
 
 /// Why a slot cannot move.
 #[derive(Debug, thiserror::Error)]
@@ -275,13 +276,10 @@ impl IncomingSlots {
             if !self.newest.contains_key(&slot) {
                 return Err(TransferError::Unannounced(slot));
             }
-            let epoch = store.log().epoch();
-            let above = store.slots().with(slot, |held| {
-                tokens_above(held.keyspace(DatabaseId::SYSTEM), held.sequence(), epoch, given)
-            });
-            if let Some(above) = above {
-                change(store, slot, &mut self.scratch, |set| note_tokens(set, slot, above))?;
-            }
+            change(store, slot, &mut self.scratch, |set| {
+                set.raise_tokens(slot, given);
+                Ok(())
+            })?;
         }
         let slots: Vec<SlotId> = self.slots().filter(|_| !self.is_kept).collect();
         for slot in slots {
@@ -402,8 +400,7 @@ impl OutgoingSlots {
     /// For each slot, a number above all fencing tokens that were given for it until now.
     pub fn tokens(&self, store: &Store) -> Vec<(SlotId, i64)> {
         let epoch = store.log().epoch();
-        let token = |slot: &Slot| next_token(slot.keyspace(DatabaseId::SYSTEM), slot.sequence(), epoch);
-        self.slots.iter().map(|&id| (id, store.slots().with(id, |slot| token(slot)))).collect()
+        self.slots.iter().map(|&id| (id, store.slots().with(id, |slot| slot.next_token(epoch)))).collect()
     }
 
     /// Ends the move. Call this when its result is known and requests are routed accordingly. Calls `is_gone`
@@ -416,11 +413,13 @@ impl OutgoingSlots {
     pub fn end(&self, store: &Store, is_gone: &dyn Fn(SlotId) -> bool) -> Result<(), TransferError> {
         let mut scratch = Scratch::default();
         let ended = self.slots.iter().try_for_each(|&slot| {
-            change(store, slot, &mut scratch, |set| {
-                if is_gone(slot) {
+            change_as(store, slot, &mut scratch, |set| {
+                let is_gone = is_gone(slot);
+                if is_gone {
                     set.flush_moving_data(slot);
                 }
-                delete_note(set, slot, MOVING)
+                delete_note(set, slot, MOVING)?;
+                Ok(if is_gone { WriterNumber::MOVED_AWAY } else { WriterNumber::MOVING })
             })
         });
         self.open(store);
@@ -451,19 +450,23 @@ pub fn finish_old_moves(store: &Store, owner: &dyn Fn(SlotId) -> SlotOwner) -> R
         if !store.slots().with(id, |slot| is_over(slot)) {
             continue;
         }
-        change(store, id, &mut scratch, |set| {
+        change_as(store, id, &mut scratch, |set| {
             set.select(DatabaseId::SYSTEM);
-            let noted = MoveNote::of(set.notes(id));
-            match cleanup_for(noted, owner(id)) {
-                _ if set.move_state(id) != MoveState::None => return Ok(()),
-                MoveCleanup::Wait => return Ok(()),
-                MoveCleanup::Keep => {}
-                MoveCleanup::Drop => {
-                    set.flush_moving_data(id);
-                    emptied += 1;
-                }
+            let (noted, owner) = (MoveNote::of(set.notes(id)), owner(id));
+            let cleanup = cleanup_for(noted, owner);
+            if cleanup == MoveCleanup::Wait || set.move_state(id) != MoveState::None {
+                return Ok(WriterNumber::MOVING);
             }
-            delete_note(set, id, MOVING)
+            if cleanup == MoveCleanup::Drop {
+                set.flush_moving_data(id);
+                emptied += 1;
+            }
+            delete_note(set, id, MOVING)?;
+            Ok(match (noted, cleanup, owner) {
+                (Some(MoveNote::Out(_)), MoveCleanup::Drop, _) => WriterNumber::MOVED_AWAY,
+                (Some(MoveNote::Whole(_)), _, SlotOwner::ThisShard) => WriterNumber::MOVED_HERE,
+                _ => WriterNumber::MOVING,
+            })
         })?;
     }
     store.log().write_up_to(store.log().end().lsn)?;
@@ -516,13 +519,24 @@ fn change(
     scratch: &mut Scratch,
     work: impl FnOnce(&mut LockedSlots<'_>) -> Result<(), TransferError>,
 ) -> Result<(), TransferError> {
+    change_as(store, slot, scratch, |set| work(set).map(|()| WriterNumber::MOVING))
+}
+
+/// As [`change`]. `work` returns what the record means for a reader of the log.
+fn change_as(
+    store: &Store,
+    slot: SlotId,
+    scratch: &mut Scratch,
+    work: impl FnOnce(&mut LockedSlots<'_>) -> Result<WriterNumber, TransferError>,
+) -> Result<(), TransferError> {
     let mut set = store.lock_moving(slot, clock::wall_clock_ms(), scratch);
     if !set.may_change() {
         return Err(TransferError::NotMaster);
     }
     let worked = work(&mut set);
+    set.set_writer(*worked.as_ref().unwrap_or(&WriterNumber::MOVING));
     set.commit()?;
-    worked
+    worked.map(drop)
 }
 
 fn write_note(set: &mut LockedSlots<'_>, slot: SlotId, mutation: &Mutation<'_>) -> Result<(), TransferError> {
@@ -540,11 +554,6 @@ fn note_move(set: &mut LockedSlots<'_>, slot: SlotId, moving: MoveNote) -> Resul
 
 fn delete_note(set: &mut LockedSlots<'_>, slot: SlotId, key: &[u8]) -> Result<(), TransferError> {
     write_note(set, slot, &Mutation::Delete { key: key.into(), reason: DeleteReason::Command })
-}
-
-/// Writes the note with the number that is added to the slot's tokens.
-fn note_tokens(set: &mut LockedSlots<'_>, slot: SlotId, value: i64) -> Result<(), TransferError> {
-    write_note(set, slot, &Mutation::SetInteger { key: TOKENS.into(), value })
 }
 
 fn load(set: &mut LockedSlots<'_>, slot: SlotId, entry: Entry<'_>) -> Result<(), ApplyError> {

@@ -91,8 +91,12 @@ pub fn check(file: &str, today: &[Sample]) {
 }
 
 fn path_of(file: &str) -> PathBuf {
-    // All packages that have formats are folders of the repository's root.
-    [env!("CARGO_MANIFEST_DIR"), "..", "tests", "formats", &format!("{file}.txt")].iter().collect()
+    let mut folders =
+        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|root| root.join("tests/formats"));
+    folders
+        .find(|folder| folder.is_dir())
+        .expect("the package is in the repository")
+        .join(format!("{file}.txt"))
 }
 
 /// The bytes as indented lines of hexadecimal digits. `00x40` stands for 40 zeros.

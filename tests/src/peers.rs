@@ -99,8 +99,13 @@ impl fmt::Display for Peer {
 }
 
 fn find(folder: &str, program: &str) -> Option<Peer> {
+    Peer::at(installed(folder, program)).or_else(|| Peer::at(program))
+}
+
+/// Where `.ci/run` installs this program.
+pub fn installed(folder: &str, program: &str) -> PathBuf {
     let directory = std::env::var_os("HOLDFAST_PEERS").map_or_else(|| DIRECTORY.into(), PathBuf::from);
-    Peer::at(directory.join(folder).join("bin").join(program)).or_else(|| Peer::at(program))
+    directory.join(folder).join("bin").join(program)
 }
 
 /// Valkey's server.

@@ -260,7 +260,7 @@ fn partitioned_set(cluster: &ClusterUnderTest, master: usize) -> String {
 
 #[test]
 fn backups_of_replicas_restore_flushed_keys() {
-    let operator = Operator::with(SUITE.binary);
+    let operator = Operator::with(SUITE.binary).reading(include_str!("../../docs/backup.md"));
     let mut cluster = CLUSTER.lend();
     let addresses = cluster.addresses();
     write(&mut connect(&addresses), "kept", 0..300);
@@ -296,7 +296,7 @@ fn backups_of_replicas_restore_flushed_keys() {
     let import = |&(_, replica): &(usize, usize)| {
         let port = free_ports(1);
         let replaced = [("/restore/7001", &*format!("{backups}/{replica}")), ("7777", &port.to_string())];
-        let _alone = Server(operator.start("holdfast server --dir", &replaced));
+        let _alone = Server(operator.start("holdfast server --dir /restore", &replaced));
         client(port);
         let replaced = [("7777", &*port.to_string()), ("10.0.0.1:7000", &addresses[0]), ("user:", "kept")];
         let output = operator.run("holdfast import --from 127.0.0.1", &replaced);

@@ -10,17 +10,17 @@
 //! listed in layer order, lowest first.
 
 /// Connections to the source and to the target.
-mod connections;
+pub(crate) mod connections;
 /// Copies a key piece by piece, for servers that do not read each other's payloads.
 mod pieces;
 /// Copies partitioned sorted sets from the backups of a cluster's shards.
-mod partitioned;
+pub(crate) mod partitioned;
 /// Copies the keys of one database.
 mod copy;
 /// The servers at one side, and their slots.
 mod servers;
 /// Libraries of functions, and users.
-mod extras;
+pub(crate) mod extras;
 /// The masters that are being filled.
 mod target;
 /// FORMAT: one lane's commands for each master, and its position.
@@ -59,7 +59,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 
 use crate::login::Login;
-use crate::nodes::{NodeClient, parse_address};
+use crate::nodes::{NodeClient, masters, parse_address};
 use crate::print::{counted, print_line};
 use connections::{Source, Target, longest_argument};
 use copy::{Copier, Counts};
@@ -334,18 +334,6 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         true => Ok(()),
         false => bail!("{}", problems.join("; ")),
     }
-}
-
-/// The addresses of all nodes that have keys: the lone node itself, or the masters of its cluster. Also
-/// returns whether it is a cluster.
-fn masters(address: &str, login: &Login) -> Result<(Vec<(String, u16)>, bool)> {
-    let (host, port) = parse_address(address)?;
-    let mut node = NodeClient::connect(&host, port, login)?;
-    if !node.is_in_cluster_mode()? {
-        return Ok((vec![(host, port)], false));
-    }
-    let masters = node.cluster_nodes()?.into_iter().filter(|node| !node.slots.is_empty());
-    Ok((masters.map(|node| (node.host, node.port)).collect(), true))
 }
 
 /// A number that changes when the server is written to, if it tells one.

@@ -1,7 +1,7 @@
 //! The `holdfast` command: a local cluster (`up`, `down`), the state of a cluster (`status`), keys from
-//! elsewhere (`import`), the offline log tool (`wal`), slots and recovery of a cluster (`cluster`), damaged
-//! logs (`salvage`). It is a library, so that the tests run the same entry point. Modules in layer order,
-//! lowest first.
+//! elsewhere (`import`), past moments (`restore`, `mark`, `backup`, `feed`), the offline log tool (`wal`),
+//! slots and recovery of a cluster (`cluster`), damaged logs (`salvage`). It is a library, so that the tests
+//! run the same entry point. Modules in layer order, lowest first.
 
 /// As whom a command talks to nodes, and whether under TLS.
 pub mod login;
@@ -11,6 +11,10 @@ pub mod nodes;
 pub mod print;
 /// A progress bar for reading a log.
 pub mod progress;
+/// Prints and parses times.
+pub mod time;
+/// Finds a cluster's archive, and has its masters bring it up to date.
+pub mod archives;
 /// `holdfast wal`: the offline log tool.
 pub mod wal;
 /// `holdfast up` and `holdfast down`: a local cluster.
@@ -19,6 +23,14 @@ pub mod up;
 pub mod status;
 /// `holdfast import`: copies keys into a cluster.
 pub mod import;
+/// `holdfast restore`: brings back a past moment.
+pub mod restore;
+/// `holdfast mark`: names the present moment.
+pub mod mark;
+/// `holdfast backup`: one backup of a running cluster.
+pub mod backup;
+/// `holdfast feed`: every change as a line of JSON.
+pub mod feed;
 /// `holdfast cluster`: moves slots between masters, and recovers a cluster that has lost a majority for good.
 pub mod cluster;
 /// `holdfast salvage`: repairs a damaged log, or lets its node go on without the lost part.
@@ -48,7 +60,15 @@ enum Verb {
     Status(status::StatusArguments),
     /// Move in from Redis or Valkey, live or from files; or copy keys from a backup that runs as a lone node
     Import(Box<import::ImportArguments>),
-    /// Read the log of a stopped or running node, without changing it
+    /// Bring back keys as they were at a past moment, from the archive or a backup
+    Restore(Box<restore::RestoreArguments>),
+    /// Make one backup of a running cluster, as of one moment
+    Backup(backup::BackupArguments),
+    /// Give the present moment a name in the archive, exactly over all shards
+    Mark(mark::MarkArguments),
+    /// Print every change in the archive as a line of JSON, and wait for more
+    Feed(feed::FeedArguments),
+    /// Find out what was changed, when and by whom: reads the archive or a node's log, without changing it
     Wal(wal::WalArguments),
     /// Move slots between the masters of a running cluster, or recover a cluster that has lost a majority for
     /// good
@@ -80,6 +100,10 @@ pub fn main() -> ExitCode {
             Err(error) => Err(error),
         },
         Verb::Import(arguments) => import::import(&arguments),
+        Verb::Restore(arguments) => restore::restore(&arguments),
+        Verb::Backup(arguments) => backup::backup(&arguments),
+        Verb::Mark(arguments) => mark::mark(&arguments),
+        Verb::Feed(arguments) => feed::feed(&arguments, &mut std::io::stdout().lock()),
         Verb::Cluster(arguments) => {
             cluster::cluster(&arguments, &mut std::io::stdin().lock(), &mut std::io::stdout().lock())
         }
@@ -100,4 +124,12 @@ pub fn main() -> ExitCode {
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
     let is_it = |cause: &std::io::Error| cause.kind() == std::io::ErrorKind::BrokenPipe;
     error.chain().any(|cause| cause.downcast_ref().is_some_and(is_it))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn no_two_options_of_a_command_have_the_same_name() {
+        <super::Arguments as clap::CommandFactory>::command().debug_assert();
+    }
 }

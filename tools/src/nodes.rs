@@ -64,6 +64,14 @@ impl NodeClient {
         }
     }
 
+    /// Another connection to the same node.
+    ///
+    /// # Errors
+    /// As [`Self::connect`].
+    pub fn connect_again(&self, login: &Login) -> Result<Self> {
+        Self::connect(&self.host, parse_address(&self.address)?.1, login)
+    }
+
     /// Sets how long each answer may take.
     ///
     /// # Errors
@@ -146,6 +154,21 @@ impl NodeClient {
         let pair = |line: &str| line.split_once(':').map(|(name, value)| (name.to_owned(), value.to_owned()));
         Ok(text.lines().filter_map(pair).collect())
     }
+}
+
+/// The addresses of all nodes that have keys: the lone node itself, or the masters of its cluster. Also
+/// returns whether it is a cluster.
+///
+/// # Errors
+/// When the node at this address does not answer.
+pub fn masters(address: &str, login: &Login) -> Result<(Vec<(String, u16)>, bool)> {
+    let (host, port) = parse_address(address)?;
+    let mut node = NodeClient::connect(&host, port, login)?;
+    if !node.is_in_cluster_mode()? {
+        return Ok((vec![(host, port)], false));
+    }
+    let masters = node.cluster_nodes()?.into_iter().filter(|node| !node.slots.is_empty());
+    Ok((masters.map(|node| (node.host, node.port)).collect(), true))
 }
 
 /// A command as text, without its passwords.

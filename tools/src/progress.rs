@@ -64,8 +64,8 @@ impl Drop for WalkProgress {
     }
 }
 
-/// Drawn on standard error, and only when that is a terminal.
-fn new_bar(length: u64) -> ProgressBar {
+/// A bar for this many bytes. Drawn on standard error, and only when that is a terminal.
+pub fn new_bar(length: u64) -> ProgressBar {
     let style =
         ProgressStyle::with_template("{bar:40} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} to go");
     ProgressBar::with_draw_target(Some(length), ProgressDrawTarget::stderr())

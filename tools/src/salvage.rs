@@ -22,7 +22,7 @@ use holdfast_storage::repair::salvage::{
 
 use crate::cluster::show;
 use crate::print::quoted;
-use crate::wal::time::utc;
+use crate::time::utc;
 
 /// Most lines printed about places, and about slots. The rest is only counted.
 const LINES_MAX: usize = 50;

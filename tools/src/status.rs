@@ -94,6 +94,7 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     text += &format!("copies   {}\n", copies(cluster));
     text.extend(memory(&cluster.nodes).map(|memory| format!("memory   {memory}\n")));
     text.extend(disk(&cluster.nodes).map(|disk| format!("disk     {disk}\n")));
+    text.extend(archive(&cluster.nodes).map(|archive| format!("archive  {archive}\n")));
     let certificates = figures(&cluster.nodes).filter_map(|(_, figures)| figures.certificate_ends_at);
     text.extend(
         certificates.min().map(|end| format!("tls      certificates last until {}\n", safety::date(end))),
@@ -203,6 +204,27 @@ fn disk(nodes: &[Node]) -> Option<String> {
     };
     let (_, free, needed, address) = figures(nodes).filter_map(room).min()?;
     Some(format!("{} free ({address}); a checkpoint may need {}", human_bytes(free), human_bytes(needed)))
+}
+
+/// The archive of the shard that is furthest behind, and the first moment that all shards have.
+fn archive(nodes: &[Node]) -> Option<String> {
+    let url = figures(nodes).map(|(_, figures)| &figures.archive.url).find(|url| !url.is_empty())?;
+    let of_masters = || {
+        nodes
+            .iter()
+            .filter(|node| !node.slots.is_empty())
+            .map(|node| node.figures.as_ref().map(|figures| &figures.archive))
+    };
+    let behind_s = of_masters().flatten().map(|archive| archive.behind_s).max()?;
+    let firsts: Option<Vec<u64>> = of_masters()
+        .map(|archive| archive.filter(|own| own.url == *url && own.state != "gap")?.restorable_from_ms)
+        .collect();
+    Some(match firsts.and_then(|firsts| firsts.into_iter().max()) {
+        Some(first_ms) => {
+            format!("{url}  {behind_s} s behind, every moment since {}", crate::time::utc(first_ms))
+        }
+        None => format!("{url}  not every shard is known to be restorable now"),
+    })
 }
 
 fn row(node: &Node, wide: bool) -> Vec<(String, Colour)> {

@@ -31,7 +31,7 @@ pub fn client(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         }
         (b"setname", [name]) => {
             check_name(name)?;
-            *context.session.info.name.lock() = name.to_vec();
+            context.session.set_name(name);
             context.call.reply.ok();
         }
         (b"setinfo", [attribute, value]) => set_info(context, attribute, value)?,

@@ -103,7 +103,7 @@ pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         ));
     }
     if let Some(name) = name {
-        *context.session.info.name.lock() = name.to_vec();
+        context.session.set_name(name);
     }
     if protocol != context.session.protocol {
         context.session.write_mail(&mut context.call.reply, context.in_transaction);

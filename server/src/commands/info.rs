@@ -283,6 +283,7 @@ fn persistence(node: &Node, text: &mut String) {
         "scrub_damage_unmended": scrub.unrepaired,
         "scrub_last_damage": scrub.last_damage,
     );
+    archive(node, text);
     // holdfast never forks.
     zeros(text, &["current_cow_peak", "current_cow_size", "current_cow_size_age", "rdb_last_cow_size"]);
     zeros(text, &["aof_last_cow_size", "module_fork_in_progress", "module_fork_last_cow_size"]);
@@ -291,6 +292,26 @@ fn persistence(node: &Node, text: &mut String) {
     if let Ok((free_bytes, needed_bytes)) = node.store.disk_space() {
         fields!(text, "disk_free_bytes": free_bytes, "checkpoint_needs_bytes": needed_bytes);
     }
+}
+
+fn archive(node: &Node, text: &mut String) {
+    let config = node.config.snapshot();
+    let (report, log) = (node.archive.report(&config), node.store.log());
+    let (lacks_from, backlog_max) = node.store.kept_for_archive();
+    let backlog = lacks_from
+        .map_or(0, |from| log.positions().written_lsn().0.saturating_sub(from.max(log.first_lsn()).0));
+    fields!(text,
+        "archive_state": report.health(&node.store, &config).name(),
+        "archive_url": config.archive,
+        "archive_behind_s": report.behind_ms() / 1000,
+        "archive_restorable_from_ms": report.progress.stretch.and(report.progress.restorable_from_ms).unwrap_or(0),
+        "archive_last_error": report.error,
+        "archive_backlog_bytes": backlog,
+        "archive_backlog_max_bytes": backlog_max,
+        "archive_log_bytes": report.progress.log_bytes,
+        "archive_uploaded_bytes": report.progress.uploaded_bytes,
+        "archive_uploaded_objects": report.progress.uploaded_objects,
+    );
 }
 
 fn log(node: &Node, text: &mut String) {

@@ -57,6 +57,8 @@ pub mod config;
 pub mod memory;
 /// The fields of INFO replication.
 pub mod info_replication;
+/// HF.ARCHIVE.
+pub mod archive;
 /// INFO.
 pub mod info;
 /// TIME.

@@ -81,6 +81,19 @@ const NOTES: &[(&str, &str)] = &[
         "holdfast's own; in place of `save` and `auto-aof-rewrite-*`. Where the data take more than twice as much on the disk, half of that: so a checkpoint writes two bytes at most for each byte logged.",
     ),
     (
+        "archive",
+        "holdfast's own. Where masters copy their log and slot images to, so that any past moment can be restored ([backup.md](backup.md)). The same on all nodes.",
+    ),
+    ("archive-delay", "holdfast's own. Seconds that the archive may be behind."),
+    (
+        "archive-keep",
+        "holdfast's own. Days back to which every moment can be restored; 0: nothing is deleted.",
+    ),
+    (
+        "archive-backlog",
+        "holdfast's own. The most log that a node keeps while the archive does not answer; percent are of its disk. It is released before writers are slowed.",
+    ),
+    (
         "scrub-rate",
         "holdfast's own. Bytes per second of sealed log and slot images that are read back and verified in the background; 0: off. Damaged images are made again from memory; a damaged piece of the log is repaired with the same bytes from another member of the shard, verified, see INFO persistence.",
     ),
@@ -279,6 +292,7 @@ fn allowed(kind: ValueKind) -> String {
         ValueKind::Words | ValueKind::Percentiles | ValueKind::SavePoints | ValueKind::OutputLimits => {
             "words".to_owned()
         }
+        ValueKind::ArchiveUrl => "`s3://bucket/path` or `file:///path`".to_owned(),
         ValueKind::Host => "a host name or an IP address".to_owned(),
         ValueKind::Hosts => "hosts, `HOST` or `HOST:PORT`".to_owned(),
         ValueKind::IpAddress => "an IP address".to_owned(),

@@ -108,16 +108,16 @@ impl Value for OutputLimits {
 pub enum MemoryShare {
     /// Bytes.
     Bytes(u64),
-    /// Percent of `maxmemory`.
+    /// Percent of a whole: of `maxmemory`, or of the disk.
     Percent(u64),
 }
 
 impl MemoryShare {
-    /// The amount in bytes; 0: no limit.
-    pub fn bytes(self, maxmemory: u64) -> u64 {
+    /// The amount in bytes, if the whole has this many.
+    pub fn bytes(self, whole: u64) -> u64 {
         match self {
             Self::Bytes(bytes) => bytes,
-            Self::Percent(percent) => (u128::from(maxmemory) * u128::from(percent) / 100) as u64,
+            Self::Percent(percent) => (u128::from(whole) * u128::from(percent) / 100) as u64,
         }
     }
 }
@@ -386,6 +386,14 @@ settings! {
     checkpoint_log_size: u64 = "checkpoint-log-size",
     /// Bytes per second of log and images that are looked through for damage; 0 for none.
     scrub_rate: u64 = "scrub-rate",
+    /// The URL of the archive; empty for none.
+    archive: String = "archive",
+    /// Seconds that the archive may be behind.
+    archive_delay: u64 = "archive-delay",
+    /// Days back to which the archive can restore; 0: it deletes nothing.
+    archive_keep: u64 = "archive-keep",
+    /// The most log that is kept for the archive.
+    archive_backlog: MemoryShare = "archive-backlog",
     /// Fields of a hash that is kept as one piece of memory, at most.
     hash_max_listpack_entries: i64 = "hash-max-listpack-entries",
     /// Longest field or value of such a hash, bytes.

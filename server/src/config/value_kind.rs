@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use holdfast_archive::platform::Location;
 use holdfast_storage::number::{parse_f64, parse_i64};
 
 use super::key_events::KeyEvents;
@@ -36,6 +37,8 @@ pub enum ValueKind {
     KeyEvents,
     /// An IP address, or nothing.
     IpAddress,
+    /// `s3://bucket/path` or `file:///path`, or nothing.
+    ArchiveUrl,
     /// An IP address or a host name, or nothing.
     Host,
     /// Hosts, each with a port or without.
@@ -112,6 +115,9 @@ impl ValueKind {
                 .ok_or_else(|| "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".to_owned()),
             Self::IpAddress if !word.is_empty() && word.parse::<IpAddr>().is_err() => {
                 Err("argument must be an IP address".to_owned())
+            }
+            Self::ArchiveUrl if !word.is_empty() => {
+                Location::parse(word).map(|_| word.clone()).map_err(str::to_owned)
             }
             Self::Host if !is_host(word) => {
                 Err("Hostnames may only contain alphanumeric characters, hyphens or dots".to_owned())

@@ -35,6 +35,7 @@ impl Node {
                         cluster.follow_fsync_policy();
                     }
                 }
+                "archive" | "archive-backlog" => self.archive.keep_log(&self.store, &config),
                 "loglevel" => logging::set_level(config.loglevel),
                 "wal-segment-size" => self.store.log().set_segment_size(config.wal_segment_size),
                 "checkpoint-log-size" | "wal-retain-size" => {

@@ -205,16 +205,18 @@ fn create(
     }
     let value = data.peek(key);
     let (is_free, is_done) = (value.is_none(), Directory::of_value(value) == Some(directory));
-    if is_free && !directory.is_alias {
+    if !is_done && !directory.is_alias {
         // The set exists already if it comes back from a backup, or if the request is repeated.
         data.select(DatabaseId::PARTS);
         if data.peek(&directory.id.set_key(slot)).is_some() {
             let named = named_among(data, slot, &BTreeSet::from([directory.id]), databases);
-            return Err(match named.is_empty() {
-                false => CommandError::Text("BUSYKEY The set has another name.".into()),
+            match named.is_empty() {
+                // Also if the key is not free: it must not be deleted for a set that it cannot get.
+                false => return Err(CommandError::Text("BUSYKEY The set has another name.".into())),
                 // Its parts are being deleted. The node that asks tries again until that is done.
-                true => CommandError::TryAgain,
-            });
+                true if is_free => return Err(CommandError::TryAgain),
+                true => {}
+            }
         }
         data.select(database);
     }

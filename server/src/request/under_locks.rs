@@ -112,6 +112,9 @@ pub(super) fn run_under_locks(
     // Committed: the records are appended to the log, and the slots are unlocked.
     let (era, as_master) = (data.era(), data.may_change());
     let waits_for_disk = matches!(call.handler, Handler::Durable(_)) && data.has_changes();
+    if data.has_changes() {
+        node.writer_numbers.sign(&mut data, &session.info, &mut session.writer);
+    }
     let committed = data.commit();
 
     // Told to others: the served clients, and subscribers.

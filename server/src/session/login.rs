@@ -7,6 +7,7 @@ use super::Session;
 use crate::command_table::CommandId;
 use crate::pubsub::SubscriptionKind;
 use crate::users::{Subject, User, UserTable, Users};
+use crate::writer_numbers::Grant;
 
 /// A client's user.
 #[derive(Clone)]
@@ -96,7 +97,7 @@ impl Session {
     pub(super) fn set_login(&mut self, mut login: Login) {
         login.set_in_doubt(self.login.is_in_doubt);
         *self.info.user.lock() = login.user.name.clone();
-        self.login = login;
+        (self.login, self.writer) = (login, Grant::default());
     }
 
     /// Takes the user's newest rights. `false`: the connection is to be closed, and gets no more messages.

@@ -155,6 +155,15 @@ fn check_operands(selector: &Selector, subject: &Subject<'_>) -> Result<(), Deni
         CommandId::HfZparts if !selector.has_all_keys(Access::READ) => {
             return Err(Denial::Command(spec.name));
         }
+        // A backup has all keys, and the tokens are those of all locks.
+        CommandId::HfArchive
+            if words.iter().any(|word| {
+                word.eq_ignore_ascii_case(b"BACKUP") && !selector.has_all_keys(Access::READ)
+                    || word.eq_ignore_ascii_case(b"TOKENS") && !selector.has_all_keys(Access::BOTH)
+            }) =>
+        {
+            return Err(Denial::Command(spec.name));
+        }
         // It can attach a key to any such set, and so can ALIAS to the one that it names.
         CommandId::HfZrestore if !selector.has_all_keys(Access::BOTH) => {
             return Err(Denial::Command(spec.name));

@@ -18,6 +18,10 @@ pub struct LogUsers {
     pub end_lsn: Lsn,
     /// Bytes of log kept for lagging replicas, counted from the end of the log (`wal-retain-size`).
     pub retain_bytes: u64,
+    /// The archive lacks the log from here on.
+    pub archive: Option<Lsn>,
+    /// Bytes of log kept for the archive, counted from the end of the log.
+    pub archive_bytes: u64,
 }
 
 /// The lowest LSN that must be kept.
@@ -27,7 +31,9 @@ pub fn oldest_to_keep(users: &LogUsers) -> Lsn {
     // full copy.
     let lagging_replicas = users.lagging_replicas.iter().map(|&lsn| lsn.max(back(users.retain_bytes)));
     let copies = users.copies.iter().map(|&lsn| lsn.max(back(users.copy_bytes)));
-    let kept_for_replicas = copies.chain(lagging_replicas).min().unwrap_or(users.checkpoint_lsn);
+    let archive = users.archive.map(|lsn| lsn.max(back(users.archive_bytes)));
+    let kept_for_replicas =
+        copies.chain(lagging_replicas).chain(archive).min().unwrap_or(users.checkpoint_lsn);
     // What no checkpoint covers must be kept, even if no replica needs it.
     users.checkpoint_lsn.min(kept_for_replicas)
 }
@@ -45,6 +51,20 @@ mod tests {
             ..LogUsers::default()
         };
         assert_eq!(oldest_to_keep(&users), Lsn(10));
+    }
+
+    #[test]
+    fn the_archive_keeps_log_up_to_its_backlog() {
+        let mut users = LogUsers {
+            checkpoint_lsn: Lsn(95),
+            end_lsn: Lsn(100),
+            archive: Some(Lsn(20)),
+            ..LogUsers::default()
+        };
+        for (backlog, oldest) in [(90, 20), (50, 50), (0, 95)] {
+            users.archive_bytes = backlog;
+            assert_eq!(oldest_to_keep(&users), Lsn(oldest));
+        }
     }
 
     #[test]

@@ -353,6 +353,16 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
+/// The size in bytes of the disk that holds `path`.
+pub fn disk_bytes(path: &Path) -> io::Result<u64> {
+    #[cfg(feature = "simulation")]
+    if disk::of(path).is_some() {
+        return Ok(u64::MAX);
+    }
+    let disk = rustix::fs::statvfs(path)?;
+    Ok(disk.f_blocks.saturating_mul(disk.f_frsize))
+}
+
 /// Whether a file or directory exists at the path.
 pub fn exists(path: &Path) -> io::Result<bool> {
     #[cfg(feature = "simulation")]

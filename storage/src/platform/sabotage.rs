@@ -106,6 +106,15 @@ pub enum Switch {
     StaleIndexTrusted,
     /// A node that is cut off goes on serving by the users that it knew last.
     OldUsersTrusted,
+    /// Records are archived although they are not committed.
+    UncommittedArchived,
+    /// In the archive the end of an epoch counts although a newer one has begun before it.
+    OlderEpochArchived,
+    /// A restore forgets the keys of a slot that has left its shard, although the other shard's cut is before
+    /// their arrival.
+    MovedSlotNotRestored,
+    /// Objects of the archive are deleted although an index that is kept names them.
+    NeededImagesDeleted,
 }
 
 /// Whether the rule is broken on this thread.

@@ -505,8 +505,7 @@ impl LockedSlots<'_> {
     /// the epoch and the number of the slot's next record, which the caller has to write. A restart does not
     /// always begin a new epoch, so that record has to be durable before a client sees the number.
     pub fn fencing_token(&self, key: &[u8]) -> i64 {
-        let slot = &self.held[self.position_of_key(key)].slot;
-        slot_moves::next_token(slot.keyspace(DatabaseId::SYSTEM), slot.sequence, self.log.epoch())
+        self.held[self.position_of_key(key)].slot.next_token(self.log.epoch())
     }
 
     /// A held slot's keys in [`DatabaseId::SYSTEM`].

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
-use holdfast_ids::{DatabaseId, Lsn, SlotId, SlotSequence};
+use holdfast_ids::{DatabaseId, Epoch, Lsn, SlotId, SlotSequence};
 
 use super::counts::{DatabaseCounts, KeyCounts};
 use super::observer::ChangeObserver;
@@ -410,6 +410,29 @@ impl Slot {
     /// Skips the records before this number, which are lost.
     pub(super) fn skip_to(&mut self, next: SlotSequence) {
         self.sequence = self.sequence.max(SlotSequence(next.0.saturating_sub(1)));
+    }
+
+    /// As [`super::Slots::apply_record`], for a slot that belongs to no node.
+    ///
+    /// # Errors
+    /// When the record does not follow directly on the slot's newest one, or contradicts the slot's state.
+    pub fn replay(&mut self, record: &RecordView<'_>) -> Result<bool, ReplayError> {
+        self.apply_record(record, None)
+    }
+
+    /// Takes the clients' data out of a slot that belongs to no node. [`DatabaseId::SYSTEM`] stays.
+    pub fn take_keys(&mut self) -> Self {
+        let mut taken =
+            Self { first: std::mem::take(&mut self.first), others: self.others.take(), ..Self::default() };
+        if let Some(system) = taken.others.as_mut().and_then(|others| others.remove(&DatabaseId::SYSTEM)) {
+            *self.database(DatabaseId::SYSTEM) = system;
+        }
+        taken
+    }
+
+    /// The fencing token for the slot's next record in this epoch.
+    pub fn next_token(&self, epoch: Epoch) -> i64 {
+        slot_moves::next_token(self.keyspace(DatabaseId::SYSTEM), self.sequence, epoch)
     }
 
     /// See [`super::Slots::apply_record`].

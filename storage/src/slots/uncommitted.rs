@@ -1,5 +1,7 @@
 //! What a command has changed and not committed yet, and why it may change nothing more.
 
+use crate::writers::WriterNumber;
+
 /// Records up to this many bytes are accepted without a look at the disk: the log has a reserve for them.
 const UNCHECKED_BYTES: usize = 64 << 10;
 
@@ -20,11 +22,13 @@ pub(super) struct Uncommitted {
     pub(super) room_bytes: usize,
     /// By how many bytes the data have grown, as of the last `LockedSlots::count_memory`.
     pub(super) grown_bytes: i64,
+    /// Who has made the changes.
+    pub(super) writer: WriterNumber,
 }
 
 impl Default for Uncommitted {
     fn default() -> Self {
-        Self { record_bytes: 0, room_bytes: UNCHECKED_BYTES, grown_bytes: 0 }
+        Self { record_bytes: 0, room_bytes: UNCHECKED_BYTES, grown_bytes: 0, writer: WriterNumber::default() }
     }
 }
 

@@ -128,20 +128,49 @@ impl Store {
         self.checkpointer.pace().run_at_full_speed();
     }
 
+    /// Removes the log that was kept only for the archive, if the archive has it now or the disk gets short.
+    /// Call this every second, on a thread that may wait.
+    pub fn release_archived_log(&self) {
+        let Some(_maintaining) = self.maintaining.try_lock() else { return };
+        let below = self.needed_by_archive.lock().only_user_below.min(self.manifest().covered_lsn());
+        if self.is_complete() && self.log.first_lsn() < below {
+            self.release_log(below);
+        }
+    }
+
+    /// From where on the archive lacks the log, and how many bytes are kept for it at most. That is less than
+    /// `archive-backlog` when the disk is needed for the log and the images of the next two checkpoints.
+    pub fn kept_for_archive(&self) -> (Option<Lsn>, u64) {
+        let needed = *self.needed_by_archive.lock();
+        if needed.from.is_none() || self.is_disk_short() {
+            return (needed.from, 0);
+        }
+        let wanted =
+            2 * (self.slots.memory_bytes() + self.log_bytes_per_checkpoint() + 2 * self.log.segment_size());
+        let held = self.log.positions().written_lsn().since(self.log.first_lsn());
+        // A disk that cannot say it has another problem, which the next write will report.
+        let free = files::free_bytes(self.log.directory()).unwrap_or(u64::MAX);
+        (needed.from, needed.backlog_bytes.min(held.saturating_add(free).saturating_sub(wanted)))
+    }
+
     fn oldest_to_keep(&self, checkpoint_lsn: Lsn) -> Lsn {
         let needed = *self.needed_by_replicas.lock();
         let both = [needed, *self.needed_by_followers.lock()];
         // A replica that lacks this log can copy everything. A node with a full disk can do nothing else.
         let is_full = self.log.health() == LogHealth::NoSpace;
         let retain_bytes = if is_full { 0 } else { self.retain_bytes.load(Ordering::Relaxed) };
-        let oldest = oldest_to_keep(&LogUsers {
+        let mut users = LogUsers {
             checkpoint_lsn,
             copies: both.iter().filter_map(|needed| needed.for_full_copy).collect(),
             copy_bytes: retain_bytes.saturating_add(COPY_LOG_PER_DATA * self.slots.memory_bytes()),
             lagging_replicas: both.iter().filter_map(|needed| needed.for_lagging_replicas).collect(),
             end_lsn: self.log.positions().written_lsn(),
             retain_bytes,
-        });
+            ..LogUsers::default()
+        };
+        self.needed_by_archive.lock().only_user_below = oldest_to_keep(&users);
+        (users.archive, users.archive_bytes) = self.kept_for_archive();
+        let oldest = oldest_to_keep(&users);
         if let Some(copied_from) = needed.for_full_copy
             && copied_from < oldest
         {

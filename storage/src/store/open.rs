@@ -162,6 +162,7 @@ impl Store {
             config,
             needed_by_replicas: parking_lot::Mutex::default(),
             needed_by_followers: parking_lot::Mutex::default(),
+            needed_by_archive: parking_lot::Mutex::default(),
             maintaining: LongMutex::new(()),
             last_checkpoint_at_ms: AtomicU64::new(clock::wall_clock_ms()),
             failed_checkpoints: AtomicU64::new(0),

@@ -53,6 +53,17 @@ pub struct NeededByReplicas {
     pub for_lagging_replicas: Option<Lsn>,
 }
 
+/// What the archive needs of the log.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct NeededByArchive {
+    /// It lacks the log from here on.
+    pub(super) from: Option<Lsn>,
+    /// `archive-backlog`, bytes.
+    pub(super) backlog_bytes: u64,
+    /// At the last checkpoint nothing else needed the log below this LSN.
+    pub(super) only_user_below: Lsn,
+}
+
 /// The pause before the next checkpoint, after one has failed.
 #[derive(Default)]
 pub(super) struct CheckpointPause {
@@ -83,6 +94,7 @@ pub struct Store {
     pub(super) retain_bytes: AtomicU64,
     pub(super) needed_by_replicas: parking_lot::Mutex<NeededByReplicas>,
     pub(super) needed_by_followers: parking_lot::Mutex<NeededByReplicas>,
+    pub(super) needed_by_archive: parking_lot::Mutex<NeededByArchive>,
     /// Held during a checkpoint, and while the data are replaced: a checkpoint must not make images of data
     /// that are being removed.
     pub(super) maintaining: LongMutex<()>,
@@ -198,6 +210,12 @@ impl Store {
     /// Sets which part of the log is needed by Redis servers that follow this shard.
     pub fn set_needed_by_followers(&self, needed: NeededByReplicas) {
         *self.needed_by_followers.lock() = needed;
+    }
+
+    /// Sets from where on the archive lacks the log, and how many bytes of it are kept for that at most.
+    pub fn set_needed_by_archive(&self, from: Option<Lsn>, backlog_bytes: u64) {
+        let mut needed = self.needed_by_archive.lock();
+        (needed.from, needed.backlog_bytes) = (from, backlog_bytes);
     }
 
     /// All records that end at or below this LSN are applied to the slots. A master applies a record before

@@ -8,6 +8,8 @@
 mod checksums;
 /// Files of a node's directory.
 mod disk;
+/// The objects of an archive.
+mod archive;
 /// What other nodes send.
 mod bus;
 /// What clients send, and the configuration.
@@ -21,7 +23,7 @@ pub mod mutate;
 pub type Target = fn(&[u8]);
 
 /// All targets; the corpus of each is in `corpus/<name>.hex`.
-pub const TARGETS: [(&str, Target); 20] = [
+pub const TARGETS: [(&str, Target); 21] = [
     ("value", disk::value),
     ("mutations", disk::mutations),
     ("log-record", disk::log_record),
@@ -31,6 +33,7 @@ pub const TARGETS: [(&str, Target); 20] = [
     ("image-index", disk::image_index),
     ("node-header", disk::node_header),
     ("metadata-log", disk::metadata_log),
+    ("archive", archive::objects),
     ("bus-frame", bus::frame),
     ("bus-hello", bus::hello),
     ("bus-gossip", bus::gossip),

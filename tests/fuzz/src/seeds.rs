@@ -123,6 +123,7 @@ pub fn inputs(target: &str) -> Vec<Vec<u8>> {
     let all = |bodies: Vec<Vec<u8>>| parts(&bodies.iter().map(Vec::as_slice).collect::<Vec<_>>());
     let texts = |texts: &[&str]| texts.iter().map(|text| text.as_bytes().to_vec()).collect();
     match target {
+        "archive" => crate::archive::seeds(),
         "mutations" => {
             let bodies = bodies();
             let one_by_one = bodies.iter().map(|body| parts(&[body]));

@@ -75,6 +75,30 @@ impl Ledger {
         self.sets.lock().expect("no thread panics while recording").keys().cloned().collect()
     }
 
+    /// Checks that a set had these elements at some time from `first` to `last`.
+    ///
+    /// # Errors
+    /// An element that it lacks, or cannot have had.
+    pub fn judge_between(
+        &self,
+        name: &str,
+        shown: &BTreeSet<u64>,
+        first: Tick,
+        last: Tick,
+    ) -> Result<(), String> {
+        let (sets, mut findings) =
+            (self.sets.lock().expect("no thread panics while recording"), Findings::default());
+        let Some(set) = sets.get(name) else { return Ok(()) };
+        let due =
+            set.additions.iter().filter(|(_, addition)| addition.acknowledged.is_some_and(|at| at < first));
+        findings.lost.extend(
+            due.filter(|(element, _)| !shown.contains(element))
+                .map(|(element, _)| format!("{name} lacks {element}")),
+        );
+        set.find_invented(name, shown, last, &mut findings);
+        findings.lost.into_iter().chain(findings.invented).next().map_or(Ok(()), Err)
+    }
+
     /// Compares all that was recorded with what the sets hold at the end. A set that is not in `last` is
     /// empty.
     pub fn judge(&self, last: &BTreeMap<Arc<str>, BTreeSet<u64>>) -> Findings {

@@ -98,6 +98,7 @@ impl Simulation {
         self.coverage.add("masters-periods", periods.count() as u64);
         // A lock that nobody has released would otherwise end between the two comparisons.
         self.run_for(Duration::from_millis(2 * LOCK_MS));
+        self.check_archive(load)?;
         let before = self.check_digests()?;
         self.check_full_replays()?;
         for node in 0..self.nodes.len() {

@@ -41,6 +41,8 @@ pub enum Finding {
     CopyTakesPart,
     /// A node served data by a password that an answered change had taken away.
     OldPassword,
+    /// The archive gives a moment that was not so, or lacks one that it must have.
+    Archive,
 }
 
 impl Finding {
@@ -64,6 +66,7 @@ impl Finding {
             Self::Panic => "something panicked in the simulation",
             Self::CopyTakesPart => "a copy takes part beside its node",
             Self::OldPassword => "an old password opens a node",
+            Self::Archive => "the archive",
         }
     }
 

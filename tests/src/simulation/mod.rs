@@ -21,6 +21,8 @@ pub mod snapshot;
 pub mod nodes;
 /// Faults of the links between hosts.
 pub mod network;
+/// The archive, and moments to be restored from it.
+pub mod archive;
 /// One run from one seed.
 pub mod run;
 /// Compares what the nodes hold in memory and in their logs.
@@ -45,6 +47,8 @@ pub mod applications;
 pub mod load;
 /// The faults of a run, and when they happen.
 pub mod faults;
+/// Restores moments from the archive.
+pub mod restores;
 /// Checks what must hold.
 pub mod checkers;
 /// How long clients wait while slots are handed over.

@@ -13,6 +13,7 @@ use holdfast_storage::platform::simulation::{InstalledWorld, install};
 use tokio::sync::mpsc;
 use turmoil::Sim;
 
+use super::archive::Archive;
 use super::coverage::Coverage;
 use super::layout::{Layout, NODES};
 use super::network::{LATENCY, Network};
@@ -65,6 +66,8 @@ pub struct Simulation {
     pub compared: BTreeMap<ShardId, LogPoint>,
     /// The nodes' clock, random numbers and tasks.
     pub world: Rc<SimulatedWorld>,
+    /// The archive, if the nodes have one.
+    pub archive: Option<Archive>,
     jobs: Vec<mpsc::UnboundedSender<Job>>,
     without_power: BTreeSet<usize>,
     sim: Sim<'static>,
@@ -130,6 +133,7 @@ impl Simulation {
             in_fault_round: false,
             compared: BTreeMap::new(),
             world,
+            archive: None,
             jobs,
             without_power,
             sim,
@@ -169,6 +173,10 @@ impl Simulation {
             let watched = std::mem::take(&mut self.watched);
             self.check_equal_positions(&watched).unwrap_or_else(|finding| panic!("{finding}"));
             self.watched = watched;
+            let (at, nodes) = (self.elapsed().as_millis() as u64, self.nodes.iter());
+            if let Some(archive) = self.archive.as_mut().filter(|_| !self.watched.is_empty()) {
+                archive.note(at, nodes.len(), nodes.filter_map(|node| node.store()));
+            }
         }
     }
 

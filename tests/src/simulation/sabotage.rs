@@ -27,7 +27,7 @@ const fn broken(switch: Switch, scene: Scene, seeds: u64, finding: Finding) -> S
 /// All rules whose breaking shows in runs of whole nodes. [`Switch::SequenceCheckSkipped`] shows only in the
 /// simulation of storage, and [`Switch::DeltaLeftOut`] only in `replication/tests/simulated_feed.rs`: this
 /// cluster is too small for it.
-pub const ALL: [Sabotage; 42] = [
+pub const ALL: [Sabotage; 46] = [
     broken(Switch::AckBeforeReplica, Scene::IsolatedMaster, 3, Finding::Acknowledged),
     broken(Switch::ShrinkBeforeCommit, Scene::IsolatedMaster, 6, Finding::Acknowledged),
     broken(Switch::LeaseIgnored, Scene::IsolatedMaster, 24, Finding::TwoMasters),
@@ -70,4 +70,8 @@ pub const ALL: [Sabotage; 42] = [
     broken(Switch::HeldSlotsGivenUp, Scene::SlotsGivenUp, 12, Finding::Acknowledged),
     broken(Switch::HangsIgnored, Scene::HungMaster, 3, Finding::WritesHang),
     broken(Switch::OldUsersTrusted, Scene::PasswordChanged, 3, Finding::OldPassword),
+    broken(Switch::UncommittedArchived, Scene::ArchivedFailover, 12, Finding::Archive),
+    broken(Switch::OlderEpochArchived, Scene::ArchivedLoss, 12, Finding::Archive),
+    broken(Switch::MovedSlotNotRestored, Scene::ArchivedMoves, 12, Finding::Archive),
+    broken(Switch::NeededImagesDeleted, Scene::ArchivedFailover, 6, Finding::Archive),
 ];

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::applications::Application;
+use super::archive::Archive;
 use super::faults::plan;
 use super::layout::{Layout, NODES};
 use super::load::Shape;
@@ -65,6 +66,8 @@ impl Simulation {
     /// # Errors
     /// The first check that fails.
     pub fn random_faults(&mut self) -> Result<Report, String> {
+        // Not in all runs, because the archive has the logs synced more often.
+        self.archive = (self.rng.clone().bool()).then(|| Archive::begin(false));
         self.begin();
         // Large values fill segments, so that old segments are released and replicas need full copies.
         let padding = [0, 0, 48 << 10][self.rng.usize(..3)];

@@ -3,12 +3,15 @@
 
 use std::time::Duration;
 
+use holdfast_ids::SlotId;
 use holdfast_storage::platform::sabotage::{self, Switch};
 
 use super::applications::Application;
+use super::archive::Archive;
 use super::faults::Fault;
 use super::layout::{Layout, NODES};
 use super::load::Shape;
+use super::restores::WRITTEN_ONCE;
 use super::run::Simulation;
 use super::trace::note;
 
@@ -104,10 +107,16 @@ pub enum Scene {
     /// A password is changed while a master or a replica is cut off from the other nodes, but not from
     /// clients.
     PasswordChanged,
+    /// As [`Self::MovingSlots`], with an archive.
+    ArchivedMoves,
+    /// As [`Self::IsolatedMaster`], with an archive.
+    ArchivedFailover,
+    /// The same with `write-ack local`, so that writes are lost that the archive has.
+    ArchivedLoss,
 }
 
 /// All scenes.
-pub const SCENES: [Scene; 31] = [
+pub const SCENES: [Scene; 34] = [
     Scene::IsolatedMaster,
     Scene::PatientClients,
     Scene::LoneMaster,
@@ -139,6 +148,9 @@ pub const SCENES: [Scene; 31] = [
     Scene::SlotsGivenUp,
     Scene::HungMaster,
     Scene::PasswordChanged,
+    Scene::ArchivedMoves,
+    Scene::ArchivedFailover,
+    Scene::ArchivedLoss,
 ];
 
 impl Scene {
@@ -163,7 +175,18 @@ impl Simulation {
         if let Some(switch) = switch {
             sabotage::set(switch, true);
         }
+        let may_lose = scene == Scene::ArchivedLoss;
+        if may_lose || matches!(scene, Scene::ArchivedMoves | Scene::ArchivedFailover) {
+            self.archive = Some(Archive::begin(may_lose));
+        }
+        self.nodes.iter().filter(|_| may_lose).for_each(|node| node.add_option("write-ack", "local"));
         self.begin();
+        if self.archive.is_some() {
+            let master = self
+                .master_of(SlotId::of_key(WRITTEN_ONCE.as_bytes()).number())
+                .ok_or("a slot has no master")?;
+            self.ask(master, &format!("SET {WRITTEN_ONCE} 1"))?;
+        }
         let usual = Shape { pause_ms: 10, ..Shape::default() };
         let shape = match scene {
             Scene::IsolatedMaster | Scene::TakeOver | Scene::MovingSlots | Scene::ShortHandovers => {
@@ -220,7 +243,11 @@ impl Simulation {
         let other = shards.iter().map(|(other, _)| *other).find(|other| *other != master).unwrap_or(master);
         note(format_args!("SCENE {scene:?}: master n{master}, replica n{replica}"));
         match scene {
-            Scene::IsolatedMaster | Scene::PatientClients | Scene::IsolatedApplications => {
+            Scene::IsolatedMaster
+            | Scene::PatientClients
+            | Scene::IsolatedApplications
+            | Scene::ArchivedFailover
+            | Scene::ArchivedLoss => {
                 self.set_isolated_from_nodes(master, true);
                 self.run_for(Duration::from_millis(6000));
                 self.set_isolated_from_nodes(master, false);
@@ -299,7 +326,7 @@ impl Simulation {
                 }
                 (0..NODES).for_each(|node| self.set_fault(&Fault::SlowSync(node, Duration::ZERO), false));
             }
-            Scene::MovingSlots => {
+            Scene::MovingSlots | Scene::ArchivedMoves => {
                 for _ in 0..12 {
                     self.set_fault(&Fault::MoveSlots, true);
                     let millis = self.rng.u64(100..500);
@@ -445,7 +472,12 @@ impl Simulation {
         }
         self.check_available()?;
         self.run_for(Duration::from_millis(1000));
-        self.check_at_end(&load)?;
+        if may_lose {
+            self.stop_load(&load)?;
+            self.check_archive(&load)?;
+        } else {
+            self.check_at_end(&load)?;
+        }
         Ok(format!("{} operations were answered", load.progress.answered.get()))
     }
 

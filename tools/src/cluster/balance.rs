@@ -12,6 +12,7 @@ use clap::Args;
 use holdfast_cluster::slot_plan::{self, Move};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
+use crate::archives::{Position, bring_up_to_date};
 use crate::login::Login;
 use crate::nodes::{NodeClient, NodeLine};
 use crate::status::{ClusterState, master_for};
@@ -178,6 +179,19 @@ fn serves(node: &mut NodeClient, node_count: usize) -> Result<bool> {
 pub fn drain(arguments: &DrainArguments, out: &mut dyn Write) -> Result<()> {
     let DrainArguments { cluster, node } = arguments;
     balance(cluster, &[(node.clone(), 0.0)], false, out)?;
+    let lines = connect(cluster)?.cluster_nodes()?;
+    if let Some(line) =
+        lines.iter().find(|line| line.id.starts_with(node.as_str()) || line.address() == *node)
+        && let Ok(mut drained) = NodeClient::connect(&line.host, line.port, &cluster.login)
+        && let Ok(position) = Position::ask(&mut drained, "POSITION")
+        && !position.text("url").is_empty()
+        && position.number("leads") == 1
+        && let Some(trouble) = bring_up_to_date(&mut [drained], position.text("url")).pop()
+    {
+        anyhow::bail!(
+            "{node} has no slots any more, but the archive lacks its last writes, so do not remove it yet: {trouble}"
+        );
+    }
     writeln!(
         out,
         "{node} has no slots any more: remove it from the cluster with `redis-cli --cluster del-node`"

@@ -9,7 +9,7 @@ use holdfast_ids::{NodeId, SlotRange};
 use holdfast_replication::metadata_group::offline::KnownMetadata;
 
 use crate::print::{Colour, Painter, table};
-use crate::wal::time::utc;
+use crate::time::utc;
 
 /// Where clients reach a node.
 pub fn address(record: &NodeRecord) -> String {

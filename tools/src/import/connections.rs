@@ -11,10 +11,10 @@ use crate::login::Login;
 use crate::nodes::{NodeClient, address_text, parse_address};
 
 /// What it means that a command on the target has failed.
-pub(super) const REFUSED: &str = "the target refused a command; keys that were copied before stay there";
+pub(crate) const REFUSED: &str = "the target refused a command; keys that were copied before stay there";
 
 /// A connection to one database of a lone node or a cluster.
-pub(super) enum Connection {
+pub(crate) enum Connection {
     Alone(redis::Connection),
     Cluster(Box<ClusterConnection>),
 }
@@ -40,7 +40,7 @@ impl Connection {
 
     /// Runs the commands as one batch. Each command has one key. When one of them fails, the others have run
     /// nevertheless.
-    pub(super) fn run(&mut self, commands: &[Cmd]) -> RedisResult<Vec<Value>> {
+    pub(crate) fn run(&mut self, commands: &[Cmd]) -> RedisResult<Vec<Value>> {
         if commands.is_empty() {
             return Ok(Vec::new());
         }
@@ -58,7 +58,7 @@ impl Connection {
 }
 
 /// The longest argument in bytes that all of these nodes take (`proto-max-bulk-len`).
-pub(super) fn longest_argument(nodes: &[(String, u16)], login: &Login) -> usize {
+pub(crate) fn longest_argument(nodes: &[(String, u16)], login: &Login) -> usize {
     // Redis's default. It also holds for a node that does not show its configuration.
     const USUAL: usize = 512 << 20;
     let of_node = |(host, port): &(String, u16)| -> Option<usize> {
@@ -70,22 +70,22 @@ pub(super) fn longest_argument(nodes: &[(String, u16)], login: &Login) -> usize 
 }
 
 /// The lone node, or the cluster, that gets the keys.
-pub(super) struct Target {
+pub(crate) struct Target {
     address: String,
-    pub(super) login: Login,
+    pub(crate) login: Login,
     /// The nodes that have keys.
-    pub(super) masters: Vec<(String, u16)>,
+    pub(crate) masters: Vec<(String, u16)>,
     databases: BTreeMap<i64, Connection>,
 }
 
 impl Target {
-    pub(super) fn new(address: &str, login: &Login, masters: Vec<(String, u16)>) -> Self {
+    pub(crate) fn new(address: &str, login: &Login, masters: Vec<(String, u16)>) -> Self {
         let (address, login) = (address.to_owned(), login.clone());
         Self { address, login, masters, databases: BTreeMap::new() }
     }
 
     /// A connection to this database.
-    pub(super) fn database(&mut self, number: i64) -> Result<&mut Connection> {
+    pub(crate) fn database(&mut self, number: i64) -> Result<&mut Connection> {
         Ok(match self.databases.entry(number) {
             Entry::Occupied(connected) => connected.into_mut(),
             Entry::Vacant(new) => new.insert(Connection::connect(&self.address, &self.login, number)?),
@@ -112,17 +112,17 @@ fn batch(commands: &[Cmd]) -> redis::Pipeline {
 }
 
 /// The error with which the server has answered a command of a batch; `None` when the connection has failed.
-pub(super) fn answer_of(error: &RedisError) -> Option<ServerError> {
+pub(crate) fn answer_of(error: &RedisError) -> Option<ServerError> {
     error.clone().into_server_errors()?.first().map(|(_, answer)| answer.clone())
 }
 
 /// The error as the server has written it.
-pub(super) fn text_of(answer: &ServerError) -> String {
+pub(crate) fn text_of(answer: &ServerError) -> String {
     [answer.code(), answer.details().unwrap_or_default()].join(" ")
 }
 
 /// A command whose first argument is a key.
-pub(super) fn command(name: &str, key: &[u8]) -> Cmd {
+pub(crate) fn command(name: &str, key: &[u8]) -> Cmd {
     let mut command = cmd(name);
     command.arg(key);
     command

@@ -27,7 +27,7 @@ pub(super) fn libraries(node: &mut NodeClient) -> Result<BTreeMap<String, Vec<u8
 }
 
 /// Loads libraries at a master. Without `replace` those that it has stay as they are.
-pub(super) fn load_libraries(
+pub(crate) fn load_libraries(
     master: &mut NodeClient,
     all: &BTreeMap<String, Vec<u8>>,
     replace: bool,

@@ -14,7 +14,7 @@ use super::connections::{Connection, REFUSED, Source, Target, answer_of, command
 use crate::nodes::NodeClient;
 
 /// Members that are copied at once.
-const AT_ONCE: usize = 500;
+pub(crate) const AT_ONCE: usize = 500;
 
 /// The directory that a key has in a backup; `None` if the key holds something else, and when the source is
 /// no holdfast.
@@ -25,7 +25,7 @@ pub(super) fn directory_of(source: &mut Source, name: &[u8]) -> Result<Option<Ve
 }
 
 /// Gives a key of the target a directory. Returns the target's error if it refuses.
-pub(super) fn restore_key(
+pub(crate) fn restore_key(
     target: &mut Connection,
     name: &[u8],
     directory: &[u8],
@@ -33,12 +33,17 @@ pub(super) fn restore_key(
 ) -> Result<Option<String>> {
     let restore = [command("HF.ZRESTORE", name).arg("DIRECTORY").arg(directory).clone()];
     let mut refusal = refusal_of(target.run(&restore))?;
-    if replace && refusal.as_ref().is_some_and(|answer| answer.code() == "BUSYKEY") {
+    if replace && refusal.as_ref().is_some_and(|answer| is_occupied(&text_of(answer))) {
         // The key has another value. If it was this set, it would have stayed.
         target.run(&[command("DEL", name)]).context(REFUSED)?;
         refusal = refusal_of(target.run(&restore))?;
     }
     Ok(refusal.as_ref().map(text_of))
+}
+
+/// Whether [`restore_key`] was refused only because the key has another value.
+pub(crate) fn is_occupied(refusal: &str) -> bool {
+    refusal.starts_with("BUSYKEY Target key")
 }
 
 fn refusal_of(answer: RedisResult<Vec<Value>>) -> Result<Option<ServerError>> {
@@ -50,11 +55,11 @@ fn refusal_of(answer: RedisResult<Vec<Value>>) -> Result<Option<ServerError>> {
 
 /// What nodes have of partitioned sorted sets.
 #[derive(Default, Debug)]
-struct Listed {
+pub(crate) struct Listed {
     /// The database, the key and the directory of each set whose key is there.
-    sets: Vec<(i64, Vec<u8>, Directory)>,
+    pub(crate) sets: Vec<(i64, Vec<u8>, Directory)>,
     /// The number of members of each part that can be used, by the part's key.
-    parts: BTreeMap<Vec<u8>, u64>,
+    pub(crate) parts: BTreeMap<Vec<u8>, u64>,
 }
 
 /// A page of HF.ZPARTS LIST: the next cursor; databases, keys and directories; keys and numbers of members.
@@ -97,7 +102,7 @@ impl Listed {
     }
 
     /// What the target has.
-    fn in_target(target: &Target) -> Result<Self> {
+    pub(crate) fn in_target(target: &Target) -> Result<Self> {
         let mut listed = Self::default();
         for (host, port) in &target.masters {
             let mut node = NodeClient::connect(host, *port, &target.login)?;
@@ -148,7 +153,11 @@ pub(super) fn copy_parts(
         }
         let mut members = 0;
         for (part, key) in parts.iter().filter(|(_, key)| replace || !before.parts.contains_key(key)) {
-            members += copy_part(source, target.database(*database)?, name, *part, key, replace)?;
+            let mut read = |from: u64| {
+                let read = cmd("HF.ZPARTS").arg("READ").arg(key).arg(from).arg(AT_ONCE).clone();
+                source.ask::<(Vec<Vec<u8>>,)>(&[read]).map(|(page,)| page)
+            };
+            members += copy_part(&mut read, target.database(*database)?, name, *part, replace)?;
         }
         done.push((String::from_utf8_lossy(name), *directory, members));
     }
@@ -168,13 +177,12 @@ pub(super) fn copy_parts(
     Ok(outcome)
 }
 
-/// Copies one part, and returns its number of members.
-fn copy_part(
-    source: &mut Source,
+/// Copies one part, and returns its number of members. `read` gives scores and members from a rank on.
+pub(crate) fn copy_part(
+    read: &mut dyn FnMut(u64) -> Result<Vec<Vec<u8>>>,
     target: &mut Connection,
     name: &[u8],
     part: usize,
-    key: &[u8],
     replace: bool,
 ) -> Result<u64> {
     let mut step = |words: &[&[u8]]| {
@@ -185,8 +193,7 @@ fn copy_part(
     step(begin)?;
     let mut members = 0u64;
     loop {
-        let read = cmd("HF.ZPARTS").arg("READ").arg(key).arg(members).arg(AT_ONCE).clone();
-        let (page,): (Vec<Vec<u8>>,) = source.ask(&[read])?;
+        let page = read(members)?;
         if page.is_empty() {
             break;
         }

@@ -9,7 +9,7 @@ use holdfast_ids::Cause;
 use serde::Serialize;
 
 use super::report::{
-    Figures, LACKS_WRITES, NOT_PROMOTED, Node, OTHER_PASSWORD, Problem, Shard, TOO_FEW_REPLICAS,
+    Archive, Figures, LACKS_WRITES, NOT_PROMOTED, Node, OTHER_PASSWORD, Problem, Shard, TOO_FEW_REPLICAS,
 };
 use super::safety;
 use crate::login::Login;
@@ -257,6 +257,7 @@ fn node(
 
 fn figures(own: &Fields) -> Figures {
     let number = |name: &str| own.get(name).and_then(|value| value.parse().ok());
+    let text = |name: &str| own.get(name).cloned().unwrap_or_default();
     let has_expiring_keys = own.iter().any(|(name, value)| {
         keys_of_database(name, value).is_some()
             && parse_report(value).get("expires").is_some_and(|count| count != "0")
@@ -274,6 +275,15 @@ fn figures(own: &Fields) -> Figures {
         certificate_ends_at: number("tls_certificate_ends_at").filter(|seconds| *seconds > 0),
         refused_nodes: number("cluster_refused_nodes").unwrap_or(0),
         nodes_with_old_secret: number("cluster_nodes_with_old_secret").unwrap_or(0),
+        archive: Archive {
+            url: text("archive_url"),
+            state: text("archive_state"),
+            behind_s: number("archive_behind_s").unwrap_or(0),
+            restorable_from_ms: number("archive_restorable_from_ms").filter(|ms| *ms > 0),
+            error: text("archive_last_error"),
+            backlog_bytes: number("archive_backlog_bytes").unwrap_or(0),
+            backlog_max_bytes: number("archive_backlog_max_bytes").unwrap_or(0),
+        },
     }
 }
 

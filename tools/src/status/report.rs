@@ -87,6 +87,28 @@ pub struct Figures {
     pub refused_nodes: u64,
     /// Nodes that may not have its new secret or password yet.
     pub nodes_with_old_secret: u64,
+    /// Its archive.
+    pub archive: Archive,
+}
+
+/// A node's archive.
+#[derive(Serialize, Default, Debug)]
+pub struct Archive {
+    /// Its URL; empty for none.
+    pub url: String,
+    /// `off`, `ok`, `behind` or `gap`.
+    pub state: String,
+    /// For so many seconds acknowledged writes may be missing in it.
+    pub behind_s: u64,
+    /// From this time on every moment of the node's shard can be restored, ms since 1970. Only a master says
+    /// it.
+    pub restorable_from_ms: Option<u64>,
+    /// Why the last upload has failed.
+    pub error: String,
+    /// Bytes of log that the node keeps for it.
+    pub backlog_bytes: u64,
+    /// The most that it would keep.
+    pub backlog_max_bytes: u64,
 }
 
 impl Figures {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::placement;
 use super::report::{LACKS_WRITES, NOT_PROMOTED, Node, Problem, Shard, TOO_FEW_REPLICAS};
 use crate::print::human_bytes;
-use crate::wal::time::utc;
+use crate::time::utc;
 
 /// Memory is a problem from this part of `maxmemory` on, where writes are refused when it is full. Percent.
 const MEMORY_PERCENT_MAX: u64 = 90;
@@ -62,6 +62,7 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
             checkpoints(node),
             certificate(node, now_s),
             secret(node),
+            archive(node, nodes),
         ];
         found.into_iter().flatten().map(|(what, remedy)| Problem {
             node: Some(node.address.clone()),
@@ -171,6 +172,39 @@ fn secret(node: &Node) -> Found {
         let what = format!("it and {nodes} refuse each other: they have different secrets");
         (what, "give all nodes the same cluster-secret; its log names them".to_owned())
     })
+}
+
+fn archive(node: &Node, nodes: &[Node]) -> Found {
+    let own = &node.figures.as_ref()?.archive;
+    let urls = || {
+        nodes
+            .iter()
+            .filter_map(|node| Some(&node.figures.as_ref()?.archive.url))
+            .filter(|url| !url.is_empty())
+    };
+    let usual = urls().max_by_key(|url| urls().filter(|other| other == url).count())?;
+    if own.url != *usual {
+        let has = if own.url.is_empty() { "no archive".to_owned() } else { format!("archive {}", own.url) };
+        return Some((
+            format!("it has {has}, others have {usual}"),
+            "give all nodes the same archive".to_owned(),
+        ));
+    }
+    let (used, max) = (human_bytes(own.backlog_bytes), human_bytes(own.backlog_max_bytes));
+    let why = if own.error.is_empty() { String::new() } else { format!(" ({})", own.error) };
+    let what = match own.state.as_str() {
+        "behind" if node.master.is_some() => format!("it does not reach the archive{why}"),
+        "behind" => format!("the archive is {} s behind{why}, {used} of {max} backlog used", own.behind_s),
+        "gap" => format!(
+            "the present moment cannot be restored, until the archive has the images of all slots{why}"
+        ),
+        _ => return None,
+    };
+    let remedy = match own.error.is_empty() {
+        true => "nothing, if it catches up; else look at the storage and the way to it",
+        false => "make the storage answer; nothing is lost while the backlog has room (docs/backup.md)",
+    };
+    Some((what, remedy.to_owned()))
 }
 
 /// The day of a time, in UTC.

@@ -1,21 +1,24 @@
 //! `holdfast wal dump`: prints records as text or JSON.
 
 /// A mutation as a JSON object.
-mod json;
+pub(crate) mod json;
 
 use std::io::Write;
 use std::path::Path;
 
 use anyhow::Result;
 use clap::Args;
-use holdfast_ids::{Lsn, SlotId};
-use holdfast_storage::log::{MORE_FOLLOWS, RecordKind, RecordView, SET_ASIDE, VisitError};
-use holdfast_storage::mutation::{Bin, DeleteReason, Expiry, Mutation, decode_body};
+use holdfast_ids::{DatabaseId, Lsn, ShardId, SlotId};
+use holdfast_storage::log::{MORE_FOLLOWS, RecordView, SET_ASIDE};
+use holdfast_storage::mutation::{Bin, DeleteReason, Expiry, Mutation};
 use holdfast_storage::mutations_of;
 use holdfast_storage::types::stream::{Counters, StreamId};
+use holdfast_storage::writers::{ChangeReader, Changes};
 
-use super::time::{self, utc};
+use super::sources::Logs;
+use crate::archives::short;
 use crate::print::quoted;
+use crate::time::{self, utc};
 
 /// Which records are printed, and how.
 #[derive(Args, Default)]
@@ -52,11 +55,25 @@ pub(super) struct Filter {
 /// Bytes of a value printed without `--full`.
 const SHOWN_BYTES: usize = 128;
 
-pub(super) fn dump(directory: &Path, filter: &Filter, past_damage: bool, out: &mut dyn Write) -> Result<()> {
-    let mut print = |record: &RecordView<'_>| -> Result<(), VisitError> { print_record(record, filter, out) };
-    let from = filter.from.or_else(|| truncation_lsn(directory)).unwrap_or(0);
-    super::read_log::read(directory, Lsn(from), past_damage, &mut print)?;
-    Ok(())
+pub(super) fn dump(logs: &Logs, filter: &Filter, out: &mut dyn Write) -> Result<()> {
+    let truncated = match logs {
+        Logs::Directories(directories, _) => {
+            directories.first().and_then(|directory| truncation_lsn(directory))
+        }
+        Logs::Archive(_) => None,
+    };
+    let mut print = |shard, record: &RecordView<'_>, reader: &mut ChangeReader| {
+        // A directory has only one shard.
+        print_record(
+            matches!(logs, Logs::Archive(_)).then_some(shard),
+            record,
+            reader.read(record)?,
+            filter,
+            out,
+        )
+    };
+    let from = Lsn(filter.from.or(truncated).unwrap_or(0));
+    logs.read(from, filter.since.unwrap_or(0), filter.until, false, &mut print).map(drop)
 }
 
 /// The LSN at which a set-aside log was truncated: it is the name of the log's directory. The log begins
@@ -67,7 +84,13 @@ fn truncation_lsn(directory: &Path) -> Option<u64> {
     if is_set_aside { digits.parse().ok() } else { None }
 }
 
-fn print_record(record: &RecordView<'_>, filter: &Filter, out: &mut dyn Write) -> Result<(), VisitError> {
+fn print_record(
+    shard: Option<ShardId>,
+    record: &RecordView<'_>,
+    changes: Changes<'_>,
+    filter: &Filter,
+    out: &mut dyn Write,
+) -> Result<()> {
     let header = &record.header;
     let wanted = filter.slot.is_none_or(|slot| slot == header.slot.number())
         && filter.to.is_none_or(|to| record.lsn.0 < to)
@@ -78,23 +101,25 @@ fn print_record(record: &RecordView<'_>, filter: &Filter, out: &mut dyn Write) -
     }
     let (mut texts, mut mutations) = (Vec::new(), Vec::new());
     let mut touches_key = filter.key.is_none();
-    if header.kind == RecordKind::Mutations {
-        decode_body(record.body, |mutation| {
-            touches_key |=
-                filter.key.as_ref().is_some_and(|key| touches(&mutation, header.slot, key.as_bytes()));
+    let mut selected = DatabaseId::ZERO;
+    for (database, mutation) in changes.mutations {
+        touches_key |= filter.key.as_ref().is_some_and(|key| touches(&mutation, header.slot, key.as_bytes()));
+        let select = (std::mem::replace(&mut selected, database) != database)
+            .then_some(Mutation::Database { database });
+        for mutation in select.iter().chain([&mutation]) {
             if filter.json {
-                mutations.push(json::of(&mutation));
+                mutations.push(json::of(mutation));
             } else {
-                texts.push(describe(&mutation, filter.full));
+                texts.push(describe(mutation, filter.full));
             }
-        })?;
+        }
     }
     if !touches_key {
         return Ok(());
     }
     let time = utc(header.wall_clock_ms);
     if filter.json {
-        let line = serde_json::json!({
+        let mut line = serde_json::json!({
             "lsn": record.lsn.0,
             "bytes": record.bytes.len(),
             "kind": format!("{:?}", header.kind),
@@ -104,19 +129,25 @@ fn print_record(record: &RecordView<'_>, filter: &Filter, out: &mut dyn Write) -
             "sequence": header.sequence.0,
             "time_ms": header.wall_clock_ms,
             "mutations": mutations,
+            "writer": json::of_writer(changes.writer.as_deref()),
         });
+        if let Some(shard) = shard {
+            line["shard"] = shard.to_string().into();
+        }
         writeln!(out, "{line}")?;
         return Ok(());
     }
     let more = if header.flags & MORE_FOLLOWS != 0 { " (more follows)" } else { "" };
     let what = if texts.is_empty() { format!("{:?}", header.kind) } else { texts.join("; ") };
     let (lsn, slot, epoch, sequence) = (record.lsn, header.slot, header.epoch, header.sequence);
-    writeln!(out, "{lsn} {time} slot {slot} epoch {epoch} seq {sequence}{more} {what}")?;
+    let shard = shard.map(|shard| format!("{} ", short(shard))).unwrap_or_default();
+    let by = changes.writer.map(|writer| format!(" by {writer}")).unwrap_or_default();
+    writeln!(out, "{shard}{lsn} {time} slot {slot} epoch {epoch} seq {sequence}{more} {what}{by}")?;
     Ok(())
 }
 
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
-fn touches(mutation: &Mutation<'_>, slot: SlotId, key: &[u8]) -> bool {
+pub(super) fn touches(mutation: &Mutation<'_>, slot: SlotId, key: &[u8]) -> bool {
     match mutation {
         Mutation::Rename { from, to } | Mutation::Copy { from, to } => **from == *key || **to == *key,
         Mutation::FlushSlot | Mutation::SwapDatabases { .. } => slot == SlotId::of_key(key),
@@ -129,7 +160,7 @@ fn touches(mutation: &Mutation<'_>, slot: SlotId, key: &[u8]) -> bool {
 
 /// A mutation as one line, values as redis-cli prints them.
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
-fn describe(mutation: &Mutation<'_>, full: bool) -> String {
+pub(super) fn describe(mutation: &Mutation<'_>, full: bool) -> String {
     let bin = |bytes: &[u8]| {
         if full || bytes.len() <= SHOWN_BYTES {
             quoted(bytes)

@@ -1,19 +1,23 @@
-//! `holdfast wal`: reads the log of a stopped or running node, read-only. A thin front over storage's reader.
+//! `holdfast wal`: reads the log of a stopped or running node, or an archive, read-only.
 
-/// Prints and parses times.
-pub(crate) mod time;
 /// What damage means for the log's node.
 mod explain;
 /// Finds a log and reads it.
 mod read_log;
+/// The logs of an archive, or of several directories.
+mod sources;
 /// `dump`: records as text or JSON.
-mod dump;
+pub(crate) mod dump;
 /// `ls`: the segments.
 mod ls;
 /// `stat`: records and bytes, by change, slot and time.
 mod stat;
 /// `verify`: checks every CRC, LSN and slot sequence.
 mod verify;
+/// `history`: the changes of one key.
+mod history;
+/// `diff`: what has changed between two moments.
+mod diff;
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -22,6 +26,7 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 
 use read_log::log_directory;
+use sources::{Logs, archive_at};
 
 /// Arguments of `holdfast wal`.
 #[derive(Args)]
@@ -32,9 +37,13 @@ pub struct WalArguments {
 
 #[derive(Subcommand)]
 enum WalVerb {
-    /// List the segments: LSN ranges, records, sealed or not, the durable mark
+    /// What has changed between two moments, and who did it; each FLUSHALL comes first
+    Diff(Box<diff::DiffArguments>),
+    /// Each change of one key: when, what, and who
+    History(Box<history::HistoryArguments>),
+    /// List the segments: LSN ranges, records, sealed or not, the durable mark. Of an archive: its moments
     Ls {
-        /// A node's directory, its wal/ or a set-aside log
+        /// A node's directory, its wal/, a set-aside log, or the URL of an archive
         dir: PathBuf,
         /// Go on after damage
         #[arg(long)]
@@ -42,7 +51,7 @@ enum WalVerb {
     },
     /// Print the records
     Dump {
-        /// A node's directory, its wal/ or a set-aside log
+        /// A node's directory, its wal/, a set-aside log, or the URL of an archive
         dir: PathBuf,
         /// What to print
         #[command(flatten)]
@@ -53,12 +62,12 @@ enum WalVerb {
     },
     /// Check every CRC, LSN and slot sequence; exits with 1 at the first damage and names its place
     Verify {
-        /// A node's directory, its wal/ or a set-aside log
+        /// A node's directory, its wal/, a set-aside log, or the URL of an archive
         dir: PathBuf,
     },
     /// Count records and bytes by kind of change, slot and time
     Stat {
-        /// A node's directory, its wal/ or a set-aside log
+        /// A node's directory, its wal/, a set-aside log, or the URL of an archive
         dir: PathBuf,
         /// Go on after damage
         #[arg(long)]
@@ -72,12 +81,18 @@ enum WalVerb {
 /// When there is no log, or it is damaged: the message names file, offset and slot.
 pub fn wal(arguments: &WalArguments, out: &mut dyn Write) -> Result<()> {
     match &arguments.verb {
-        WalVerb::Ls { dir, past_damage } => ls::ls(&log_directory(dir)?, *past_damage, out),
-        WalVerb::Dump { dir, filter, past_damage } => {
-            dump::dump(&log_directory(dir)?, filter, *past_damage, out)
-        }
-        WalVerb::Verify { dir } => verify::verify(&log_directory(dir)?, out),
-        WalVerb::Stat { dir, past_damage } => stat::stat(&log_directory(dir)?, *past_damage, out),
+        WalVerb::Diff(arguments) => diff::diff(arguments, out),
+        WalVerb::History(arguments) => history::history(arguments, out),
+        WalVerb::Ls { dir, past_damage } => match archive_at(dir)? {
+            Some(archive) => Ok(writeln!(out, "{}", archive.contents())?),
+            None => ls::ls(&log_directory(dir)?, *past_damage, out),
+        },
+        WalVerb::Dump { dir, filter, past_damage } => dump::dump(&Logs::at(dir, *past_damage)?, filter, out),
+        WalVerb::Verify { dir } => match archive_at(dir)? {
+            Some(archive) => verify::verify_archive(&archive, out),
+            None => verify::verify(&log_directory(dir)?, out),
+        },
+        WalVerb::Stat { dir, past_damage } => stat::stat(&Logs::at(dir, *past_damage)?, out),
     }
 }
 

@@ -2,16 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::path::Path;
 
 use anyhow::Result;
 use holdfast_ids::Lsn;
-use holdfast_storage::log::{RecordKind, RecordView, VisitError, reader};
-use holdfast_storage::mutation::decode_body;
+use holdfast_storage::log::{RecordKind, RecordView};
+use holdfast_storage::writers::ChangeReader;
 
-use super::time::utc;
+use super::sources::Logs;
 use crate::print::human_bytes;
-use crate::progress::WalkProgress;
+use crate::time::utc;
 
 #[derive(Clone, Copy, Default)]
 struct Sum {
@@ -31,19 +30,17 @@ const SLOTS_SHOWN: usize = 10;
 /// Milliseconds that one row of the time chart stands for.
 const BUCKET_MS: u64 = 60_000;
 
-pub(super) fn stat(directory: &Path, past_damage: bool, out: &mut dyn Write) -> Result<()> {
+pub(super) fn stat(logs: &Logs, out: &mut dyn Write) -> Result<()> {
     let mut kinds: BTreeMap<String, Sum> = BTreeMap::new();
     let mut slots: BTreeMap<String, Sum> = BTreeMap::new();
     let mut times: BTreeMap<u64, Sum> = BTreeMap::new();
-    let mut progress = WalkProgress::through(&reader::open_segments(directory)?);
-    let mut count = |record: &RecordView<'_>| -> Result<(), VisitError> {
-        progress.reached(record.lsn);
+    let mut count = |_, record: &RecordView<'_>, reader: &mut ChangeReader| {
         let bytes = record.bytes.len();
         times.entry(record.header.wall_clock_ms / BUCKET_MS).or_default().add(bytes);
         if record.header.kind == RecordKind::Mutations {
             slots.entry(format!("slot {}", record.header.slot)).or_default().add(bytes);
-            let mut names = Vec::new();
-            decode_body(record.body, |mutation| names.push(mutation.name()))?;
+            let names: Vec<_> =
+                reader.read(record)?.mutations.iter().map(|(_, mutation)| mutation.name()).collect();
             let share = bytes / names.len().max(1);
             names.into_iter().for_each(|name| kinds.entry(name.to_owned()).or_default().add(share));
         } else {
@@ -51,8 +48,7 @@ pub(super) fn stat(directory: &Path, past_damage: bool, out: &mut dyn Write) -> 
         }
         Ok(())
     };
-    super::read_log::read(directory, Lsn::ZERO, past_damage, &mut count)?;
-    drop(progress);
+    logs.read(Lsn::ZERO, 0, None, true, &mut count)?;
     chart(out, "by change", kinds.into_iter().collect())?;
     let mut slots: Vec<(String, Sum)> = slots.into_iter().collect();
     slots.sort_by_key(|(_, sum)| std::cmp::Reverse(sum.bytes));

@@ -4,25 +4,27 @@ use std::io::Write;
 use std::path::Path;
 
 use anyhow::Result;
+use holdfast_archive::records::Records;
 use holdfast_ids::Lsn;
 use holdfast_storage::log::reader::{self, SequenceCheck};
 use holdfast_storage::log::{RecordKind, RecordView, RecordVisitor, VisitError};
-use holdfast_storage::mutation::decode_body;
+use holdfast_storage::writers::ChangeReader;
 
 use super::explain::explain;
+use crate::archives::Archive;
 use crate::print::counted;
 use crate::progress::WalkProgress;
 
 pub(super) fn verify(directory: &Path, out: &mut dyn Write) -> Result<()> {
     let mut sequences = SequenceCheck::default();
-    let (mut records, mut mutations) = (0u64, 0u64);
+    let (mut records, mut mutations, mut changes) = (0u64, 0u64, ChangeReader::default());
     let segments = reader::open_segments(directory).map_err(|error| explain(directory, error))?;
     let mut progress = WalkProgress::through(&segments);
     let mut check = |record: &RecordView<'_>| -> Result<(), VisitError> {
         progress.reached(record.lsn);
         sequences.record(record)?;
         if record.header.kind == RecordKind::Mutations {
-            mutations += decode_body(record.body, |_| {})? as u64;
+            mutations += changes.read(record)?.mutations.len() as u64;
         }
         records += 1;
         Ok(())
@@ -52,4 +54,33 @@ pub(super) fn verify(directory: &Path, out: &mut dyn Write) -> Result<()> {
         writeln!(out, "not part of the log any more: {}", path.display())?;
     }
     Ok(())
+}
+
+/// Checks all log of an archive, and by the listing that no image is missing.
+pub(super) fn verify_archive(archive: &Archive, out: &mut dyn Write) -> Result<()> {
+    let mut count = 0;
+    for (catalog, stretch) in archive
+        .catalogs
+        .iter()
+        .flat_map(|catalog| catalog.stretches.iter().map(move |stretch| (catalog, stretch)))
+    {
+        stretch.check_end()?;
+        let first = stretch.indexes.iter().map(|index| index.from).fold(stretch.first(), Lsn::min);
+        let (mut records, mut sequences) = (
+            Records::new(&catalog.objects, stretch.id, &stretch.between(first, stretch.end())?),
+            SequenceCheck::default(),
+        );
+        while let Some(record) = records.take()? {
+            sequences.record(&record).map_err(|error| anyhow::anyhow!("{}: {error}", records.object()))?;
+            count += 1;
+        }
+        for &name in &stretch.indexes {
+            stretch.check_images(&stretch.read_index(&*catalog.objects, name)?)?;
+        }
+    }
+    let records = counted(count, "record");
+    Ok(writeln!(
+        out,
+        "{records}: every CRC, LSN and slot sequence is right, and no object is missing. `holdfast restore --verify` reads the images, too"
+    )?)
 }

@@ -74,7 +74,7 @@ impl RecordKind {
 pub struct RecordHeader {
     /// The record's kind.
     pub kind: RecordKind,
-    /// [`MORE_FOLLOWS`] or 0.
+    /// [`MORE_FOLLOWS`], and the number of the writer ([`crate::writers`]).
     pub flags: u8,
     /// The slot that the record changes.
     pub slot: SlotId,

@@ -11,9 +11,11 @@ use crate::keyspace::Keyspace;
 use crate::log::{AppendError, Log, LogHealth};
 use crate::mutation::Mutation;
 use crate::platform::sabotage::{self, Switch};
+use crate::slot_moves::{TOKENS, tokens_above};
 use crate::slot_records::{SlotRecords, Stamp};
 use crate::slots::observer::KeyEventListener;
 use crate::slots::slot::{MoveState, Slot};
+use crate::writers::WriterNumber;
 
 impl LockedSlots<'_> {
     /// Applies the mutation and, if it changed something, adds it to the command's record. A refused mutation
@@ -190,6 +192,33 @@ impl LockedSlots<'_> {
         self.has_changes
     }
 
+    /// Says who has made the changes. Call it after the last of them.
+    #[inline]
+    pub fn set_writer(&mut self, number: WriterNumber) {
+        if self.has_changes {
+            self.scratch.uncommitted.writer = number;
+        }
+    }
+
+    /// Logs whom that number stands for ([`crate::writers::Writer::note_key`]). Call it after the last
+    /// change.
+    pub fn note_writer(&mut self, key: &[u8]) {
+        if let Some(first) = self.scratch.records.iter_mut().find(|records| !records.is_empty()) {
+            first.push_writer(key, self.log.record_size());
+        }
+    }
+
+    /// Makes the next fencing tokens of a held slot greater than `given`, unless they are.
+    pub fn raise_tokens(&mut self, id: SlotId, given: i64) {
+        let position = self.position(id).expect("a command touches only the slots it holds");
+        let sequence = self.held[position].slot.sequence;
+        if let Some(value) = tokens_above(self.notes(id), sequence, self.log.epoch(), given) {
+            let selected = std::mem::replace(&mut self.database, DatabaseId::SYSTEM);
+            self.mutate_at(position, &Mutation::SetInteger { key: TOKENS.into(), value });
+            self.database = selected;
+        }
+    }
+
     /// Appends the command's records to the log, all or nothing, and releases the slots. Returns the LSN for
     /// which the reply has to wait: it covers the held slots and those that were visited, whether or not this
     /// command changed them.
@@ -205,7 +234,11 @@ impl LockedSlots<'_> {
     }
 
     fn append_records(&mut self) -> Result<(), AppendError> {
-        let stamp = Stamp { epoch: self.log.epoch(), wall_clock_ms: self.now_ms };
+        let stamp = Stamp {
+            epoch: self.log.epoch(),
+            wall_clock_ms: self.now_ms,
+            writer: self.scratch.uncommitted.writer,
+        };
         let (held, records) = (&mut *self.held, &mut *self.scratch.records);
         let appended = match (&mut *held, &mut *records) {
             ([held], [records, ..]) if records.count() == 1 => {

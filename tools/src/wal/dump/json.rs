@@ -1,9 +1,18 @@
 //! A mutation as a JSON object: its name, and its fields under their own names.
 
 use holdfast_storage::mutation::{FieldValue, Mutation};
+use holdfast_storage::writers::Writer;
 use serde_json::{Map, Value, json};
 
-pub(super) fn of(mutation: &Mutation<'_>) -> Value {
+/// A client that has written; null when it is not known.
+pub(crate) fn of_writer(writer: Option<&Writer>) -> Value {
+    writer.map_or(
+        Value::Null,
+        |writer| json!({ "name": writer.name, "user": writer.user, "address": writer.address }),
+    )
+}
+
+pub(crate) fn of(mutation: &Mutation<'_>) -> Value {
     let mut object = Map::new();
     object.insert("mutation".into(), mutation.name().into());
     object.extend(mutation.fields().into_iter().map(|(name, value)| (name.to_owned(), of_value(value))));

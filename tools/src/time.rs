@@ -1,7 +1,7 @@
 //! Prints and parses times. The log has milliseconds since 1970. People read and write dates, in UTC unless
 //! they give a time zone. Proleptic Gregorian calendar.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use holdfast_storage::platform::clock::wall_clock_ms;
 
 const DAY_MS: u64 = 86_400_000;
 /// Days of 400 years.
@@ -12,7 +12,7 @@ const EPOCH_DAYS: u64 = 719_468;
 const MS_DIGITS_MIN: usize = 9;
 
 /// Milliseconds since 1970 as `2026-11-23T20:00:00.000Z`.
-pub(crate) fn utc(ms: u64) -> String {
+pub fn utc(ms: u64) -> String {
     let (days, in_day) = (ms / DAY_MS, ms % DAY_MS);
     // Days since 0000-03-01: in years that begin in March the leap day is the last day.
     let shifted = days + EPOCH_DAYS;
@@ -33,13 +33,12 @@ pub(crate) fn utc(ms: u64) -> String {
 ///
 /// # Errors
 /// When the text is not a time. The message lists what is valid.
-pub(super) fn parse(text: &str) -> Result<u64, String> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_err(|_| "the clock is before 1970")?;
-    parse_at(text, now.as_millis() as u64)
+pub fn parse(text: &str) -> Result<u64, String> {
+    parse_at(text, wall_clock_ms())
 }
 
 fn parse_at(text: &str, now_ms: u64) -> Result<u64, String> {
-    let text = text.trim();
+    let text = text.trim().trim_end_matches(" UTC");
     let found = if let Some(ago) = text.strip_prefix('-') {
         milliseconds(ago).map(|ago_ms| now_ms.saturating_sub(ago_ms))
     } else if text.len() >= MS_DIGITS_MIN && text.bytes().all(|byte| byte.is_ascii_digit()) {

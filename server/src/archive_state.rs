@@ -1,0 +1,118 @@
+//! How far this node's archive is, and which log is kept for it. `archiving.rs` does the work.
+
+use std::sync::atomic::AtomicBool;
+
+use holdfast_archive::upload::Progress;
+use holdfast_ids::Lsn;
+use holdfast_storage::platform::files;
+use holdfast_storage::store::Store;
+use parking_lot::Mutex;
+
+use crate::config::Config;
+use crate::platform;
+
+/// The archive counts as behind when it is this much later than `archive-delay`.
+const GRACE_MS: u64 = 5000;
+
+/// An object of a backup with its name, or why the backup has ended.
+pub type BackupObject = holdfast_archive::Result<(String, Vec<u8>)>;
+
+/// What the archive's thread has said last.
+#[derive(Clone, Default, Debug)]
+pub struct Report {
+    /// The archive that it is about.
+    pub url: String,
+    /// How far that is.
+    pub progress: Progress,
+    /// Why the last step has failed; empty if it has not.
+    pub error: String,
+    /// Since when this node has had something to upload, wall clock, ms; `None`: it has nothing, or is no
+    /// master.
+    pub due_since_ms: Option<u64>,
+}
+
+/// The state of the archive, as INFO shows it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Health {
+    /// There is none.
+    Off,
+    /// It is within `archive-delay`.
+    Ok,
+    /// It is not, but this node still has all that it lacks.
+    Behind,
+    /// The present moment cannot be restored, until the images of all slots are uploaded.
+    Gap,
+}
+
+impl Health {
+    /// Its name in INFO.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Ok => "ok",
+            Self::Behind => "behind",
+            Self::Gap => "gap",
+        }
+    }
+}
+
+impl Report {
+    /// For how long acknowledged writes may be missing in the archive, ms. Only a master knows it.
+    pub fn behind_ms(&self) -> u64 {
+        let since =
+            |due_ms: u64| if self.progress.complete_ms > 0 { self.progress.complete_ms } else { due_ms };
+        self.due_since_ms.map_or(0, |due_ms| platform::wall_clock_ms().saturating_sub(since(due_ms)))
+    }
+
+    /// The state in a word.
+    pub fn health(&self, store: &Store, config: &Config) -> Health {
+        let Progress { archived, stretch, restorable_from_ms, .. } = self.progress;
+        let is_released = archived.is_some_and(|archived| archived < store.log().first_lsn());
+        match () {
+            () if config.archive.is_empty() => Health::Off,
+            () if self.due_since_ms.is_some()
+                && (is_released || stretch.is_some() && restorable_from_ms.is_none()) =>
+            {
+                Health::Gap
+            }
+            () if !self.error.is_empty() || self.behind_ms() > config.archive_delay * 1000 + GRACE_MS => {
+                Health::Behind
+            }
+            () => Health::Ok,
+        }
+    }
+}
+
+/// What the archive's threads share with the node.
+#[derive(Default)]
+pub struct ArchiveState {
+    report: Mutex<Report>,
+    /// A backup is being made, and lacks the log from here on.
+    pub backup: Mutex<Option<Lsn>>,
+    /// The thread that uploads has been started.
+    pub has_thread: AtomicBool,
+    /// It is to upload all that is committed, at once.
+    pub is_asked: AtomicBool,
+}
+
+impl ArchiveState {
+    /// What is known of the archive that is configured now.
+    pub fn report(&self, config: &Config) -> Report {
+        let report = self.report.lock();
+        if report.url == config.archive { report.clone() } else { Report::default() }
+    }
+
+    /// Replaces the report.
+    pub fn set_report(&self, report: Report) {
+        *self.report.lock() = report;
+    }
+
+    /// Tells the store which log the archive and a backup lack. As long as that is not known, all of it.
+    pub fn keep_log(&self, store: &Store, config: &Config) {
+        let archived = || self.report(config).progress.archived.unwrap_or_default();
+        let from = (!config.archive.is_empty()).then(archived).into_iter().chain(*self.backup.lock()).min();
+        // A disk that cannot say it has another problem, which the next write will report.
+        let disk_bytes = from.map_or(0, |_| files::disk_bytes(store.log().directory()).unwrap_or(u64::MAX));
+        store.set_needed_by_archive(from, config.archive_backlog.bytes(disk_bytes));
+    }
+}

@@ -1,0 +1,144 @@
+//! What an archive has of one cluster: its stretches, its marks, and which shards a moment needs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use holdfast_ids::{ClusterId, ShardId};
+
+use crate::contents::{self, Complete, Mark};
+use crate::error::Result;
+use crate::names::{self, StretchId};
+use crate::objects::Objects;
+use crate::stretch::{self, Stretch};
+
+/// The listing of one cluster.
+pub struct Catalog {
+    /// The storage.
+    pub objects: Arc<dyn Objects>,
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// Its stretches, by shard and then from old to new.
+    pub stretches: Vec<Stretch>,
+    /// The names of its marks.
+    pub marks: Vec<String>,
+    /// Beginnings of `shard` or `shard/stretch` that the operator wants to do without.
+    without: Vec<String>,
+}
+
+/// The clusters that have something in this storage.
+///
+/// # Errors
+/// When the storage does not answer.
+pub fn clusters(objects: &dyn Objects) -> Result<Vec<ClusterId>> {
+    let all: BTreeSet<ClusterId> = objects.folders()?.iter().filter_map(|name| name.parse().ok()).collect();
+    Ok(all.into_iter().collect())
+}
+
+impl Catalog {
+    /// Lists everything of this cluster, but for the shards and stretches whose names begin with one of
+    /// `without`.
+    ///
+    /// # Errors
+    /// When the storage does not answer, or an object `complete` is damaged.
+    pub fn read(objects: Arc<dyn Objects>, cluster: ClusterId, without: &[String]) -> Result<Self> {
+        let mut catalog =
+            Self { objects, cluster, stretches: Vec::new(), marks: Vec::new(), without: without.to_vec() };
+        // These first: the listing then has all that they say.
+        let mut completes = catalog.completes()?;
+        let listed = catalog.objects.list(&cluster.to_string(), "")?;
+        let mut stretches = stretch::of_listing(&listed);
+        stretches.retain(|stretch| catalog.is_wanted(stretch.id));
+        stretches.iter_mut().for_each(|stretch| stretch.complete = completes.remove(&stretch.id));
+        let marks = format!("{}/", names::marks_folder(cluster));
+        catalog.marks =
+            listed.iter().filter_map(|object| Some(object.name.strip_prefix(&marks)?.to_owned())).collect();
+        catalog.stretches = stretches;
+        Ok(catalog)
+    }
+
+    /// Adds the log that was uploaded since, also that of new shards. It lists no new indexes.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn list_new_log(&mut self) -> Result<()> {
+        for (id, complete) in self.completes()? {
+            let at = self.stretches.partition_point(|stretch| stretch.id < id);
+            if self.stretches.get(at).is_none_or(|stretch| stretch.id != id) {
+                self.stretches.insert(at, Stretch { id, ..Stretch::default() });
+            }
+            self.stretches[at].complete = Some(complete);
+            self.stretches[at].list_new_log(&*self.objects)?;
+        }
+        Ok(())
+    }
+
+    fn completes(&self) -> Result<BTreeMap<StretchId, Complete>> {
+        let mut all = BTreeMap::new();
+        for object in self.objects.list(&names::complete_folder(self.cluster), "")? {
+            if let Some((id, _)) = names::parse(&object.name).filter(|(id, _)| self.is_wanted(*id)) {
+                all.insert(id, contents::read(&*self.objects, &object.name)?);
+            }
+        }
+        Ok(all)
+    }
+
+    fn is_wanted(&self, id: StretchId) -> bool {
+        !self.is_left_out(&format!("{}/{:013}", id.shard, id.number))
+    }
+
+    /// Whether the operator wants to do without the shard or stretch of this name.
+    pub fn is_left_out(&self, name: &str) -> bool {
+        self.without.iter().any(|beginning| name.starts_with(beginning))
+    }
+
+    /// Whether nodes have uploaded to it continuously. If not, it has only backups.
+    pub fn is_continuous(&self) -> bool {
+        self.stretches.iter().any(|stretch| stretch.complete.is_some())
+    }
+
+    /// The stretches of this shard, from old to new.
+    pub fn of_shard(&self, shard: ShardId) -> impl DoubleEndedIterator<Item = &Stretch> + Clone {
+        self.stretches.iter().filter(move |stretch| stretch.id.shard == shard)
+    }
+
+    /// All shards that are in the archive or should be, each with the time since which it has had no slots.
+    /// That is 0 if it was never seen with any.
+    pub fn shards(&self) -> BTreeMap<ShardId, Option<u64>> {
+        // A shard whose master has not said anything yet counts as one with slots.
+        let is_described = |shard| self.of_shard(shard).any(|stretch| stretch.complete.is_some());
+        let found = self
+            .stretches
+            .iter()
+            .map(|stretch| (stretch.id.shard, is_described(stretch.id.shard).then_some(0)));
+        let mut completes: Vec<&Complete> =
+            self.stretches.iter().filter_map(|stretch| stretch.complete.as_ref()).collect();
+        completes.sort_by_key(|complete| complete.at_ms);
+        let said = completes
+            .into_iter()
+            .flat_map(|complete| &complete.shards)
+            .map(|&(shard, since_ms)| (ShardId(shard), since_ms));
+        let mut all: BTreeMap<ShardId, Option<u64>> = BTreeMap::new();
+        all.extend(found.chain(said).filter(|(shard, _)| !self.is_left_out(&shard.to_string())));
+        // A master that has seen its last slots go says so only when it has uploaded all its log.
+        for (shard, gone_ms) in &mut all {
+            let own = self
+                .of_shard(*shard)
+                .filter_map(|stretch| stretch.complete.as_ref())
+                .max_by_key(|complete| complete.at_ms);
+            if let Some(own) =
+                own.filter(|own| own.shards.iter().any(|(id, since_ms)| *id == shard.0 && since_ms.is_some()))
+            {
+                *gone_ms = gone_ms.map(|gone_ms| gone_ms.min(own.at_ms));
+            }
+        }
+        all
+    }
+
+    /// Reads a mark.
+    ///
+    /// # Errors
+    /// When it is missing or damaged.
+    pub fn mark(&self, name: &str) -> Result<Mark> {
+        contents::read(&*self.objects, &format!("{}/{name}", names::marks_folder(self.cluster)))
+    }
+}

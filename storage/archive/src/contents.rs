@@ -1,0 +1,266 @@
+//! FORMAT: the contents of the objects. Images are chunks in the format of `image_format.rs`, back to back.
+//!
+//! ```text
+//! log                    an LZ4 frame around a segment file without a seal; `lz4 -d` makes a file for `holdfast wal`
+//! index, complete, mark  version u8 = 1 | MessagePack [the object's name, fields in the order below] | crc32 u32 of all before
+//! ```
+
+use std::io::{Read as _, Write as _};
+
+use holdfast_ids::{Epoch, Lsn, ShardId};
+use holdfast_storage::log::format::{Mark as DurableMark, SegmentHeader, decode_record};
+use holdfast_storage::log::{
+    EpochHistory, MORE_FOLLOWS, RecordView, SEGMENT_HEADER_SIZE, view_checked_record,
+};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Result, damaged};
+use crate::names::{LogName, Object, StretchId};
+use crate::objects::Objects;
+
+const VERSION: u8 = 1;
+
+/// A shard's id.
+pub type ShardBytes = [u8; 20];
+
+/// Where the image of each slot is. A slot without a row has had no record.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Index {
+    /// The objects with images.
+    pub objects: Vec<ImageObject>,
+    /// The slots, ascending.
+    pub rows: Vec<Row>,
+    /// The first and the last slot of each range that the shard had when the pass began.
+    pub owned: Vec<(u16, u16)>,
+    /// When that was, ms since 1970.
+    pub began_ms: u64,
+}
+
+/// An object with images.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct ImageObject {
+    /// The numbers in its name.
+    pub numbers: (u64, u64, u64),
+    /// Its size.
+    pub bytes: u64,
+}
+
+impl ImageObject {
+    /// Its whole name.
+    pub fn name(&self, stretch: &StretchId) -> String {
+        let (from, pass, number) = self.numbers;
+        stretch.name(Object::Images(Lsn(from), pass, number))
+    }
+}
+
+/// The image of one slot.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Row {
+    /// The slot.
+    pub slot: u16,
+    /// The number of its newest record in the image.
+    pub sequence: u64,
+    /// Bytes of its keys and values without compression.
+    pub raw_bytes: u64,
+    /// Its chunks, in their order.
+    pub parts: Vec<ImagePart>,
+}
+
+/// Whole chunks of an image.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ImagePart {
+    /// An index into [`Index::objects`].
+    pub object: usize,
+    /// Where they begin in that object.
+    pub offset: u32,
+    /// Their length.
+    pub bytes: u32,
+}
+
+/// How far a stretch is complete. With it a quiet shard differs from a dead one.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Complete {
+    /// The stretch has the log up to here.
+    pub lsn: u64,
+    /// The epoch of the record before that.
+    pub epoch: u64,
+    /// It has all that was acknowledged before this time, ms since 1970.
+    pub at_ms: u64,
+    /// All shards of the cluster that were seen with slots, each with the time since which it has had none.
+    pub shards: Vec<(ShardBytes, Option<u64>)>,
+}
+
+/// One moment, exactly over all shards.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Mark {
+    /// When it was, ms since 1970.
+    pub at_ms: u64,
+    /// Each shard with slots, the LSN at which its log ended, and the epoch of the record before that.
+    pub shards: Vec<(ShardBytes, u64, u64)>,
+}
+
+/// The bytes of an index, a mark or a [`Complete`] that will have this name.
+pub fn encode(name: &str, fields: &impl Serialize) -> Vec<u8> {
+    let mut bytes = vec![VERSION];
+    rmp_serde::encode::write(&mut bytes, &(name, fields)).expect("writing to memory cannot fail");
+    let crc = crc32fast::hash(&bytes);
+    bytes.extend_from_slice(&crc.to_le_bytes());
+    bytes
+}
+
+/// Reads what [`encode`] has made.
+///
+/// # Errors
+/// When it is damaged, of a newer version, or was written under another name.
+pub fn decode<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T> {
+    let sound =
+        bytes.split_last_chunk().filter(|(body, crc)| crc32fast::hash(body) == u32::from_le_bytes(**crc));
+    let [VERSION, body @ ..] = sound.ok_or_else(|| damaged(name, "its CRC is wrong"))?.0 else {
+        return Err(damaged(name, "a newer holdfast has written it: use that one"));
+    };
+    match rmp_serde::from_slice::<(String, T)>(body).map_err(|error| damaged(name, error))? {
+        (own, fields) if own == name => Ok(fields),
+        (own, _) => Err(damaged(name, format!("it was written as {own}"))),
+    }
+}
+
+/// Reads an index, a mark or a [`Complete`] that must exist.
+///
+/// # Errors
+/// As [`decode`], and when the storage does not give it.
+pub fn read<T: DeserializeOwned>(objects: &dyn Objects, name: &str) -> Result<T> {
+    decode(name, &objects.read(name, None)?)
+}
+
+impl Index {
+    /// As [`decode`]. Its rows name only slots and objects that there are.
+    ///
+    /// # Errors
+    /// As [`decode`].
+    pub fn decode(name: &str, bytes: &[u8]) -> Result<Self> {
+        let index: Self = decode(name, bytes)?;
+        let is_sound = |row: &Row| {
+            row.slot < holdfast_ids::SLOT_COUNT
+                && !row.parts.is_empty()
+                && row.parts.iter().all(|part| part.object < index.objects.len())
+        };
+        match index.rows.iter().all(is_sound) && index.rows.is_sorted_by(|one, other| one.slot < other.slot) {
+            true => Ok(index),
+            false => Err(damaged(name, "a row is impossible")),
+        }
+    }
+
+    /// The row of this slot.
+    pub fn row(&self, slot: u16) -> Option<&Row> {
+        self.rows.binary_search_by_key(&slot, |row| row.slot).ok().map(|at| &self.rows[at])
+    }
+
+    /// Bytes of all images as they are stored.
+    pub fn stored_bytes(&self) -> u64 {
+        self.rows.iter().flat_map(|row| &row.parts).map(|part| u64::from(part.bytes)).sum()
+    }
+}
+
+/// The bytes of a piece of log.
+pub fn encode_log(shard: ShardId, name: &LogName, history: EpochHistory, records: &[u8]) -> Vec<u8> {
+    let header = SegmentHeader { shard, first_lsn: name.first, history };
+    let header = header.encode(&DurableMark { counter: 1, durable_lsn: name.end, ..DurableMark::default() });
+    let blocks = lz4_flex::frame::FrameInfo::new().block_size(lz4_flex::frame::BlockSize::Max256KB);
+    let mut frame =
+        lz4_flex::frame::FrameEncoder::with_frame_info(blocks, Vec::with_capacity(records.len() / 2));
+    frame.write_all(&header).and_then(|()| frame.write_all(records)).expect("writing to memory cannot fail");
+    frame.finish().expect("writing to memory cannot fail")
+}
+
+/// A piece of log whose records have been checked.
+pub struct LogPiece {
+    first: Lsn,
+    /// The segment's header, and the records.
+    bytes: Vec<u8>,
+}
+
+impl LogPiece {
+    /// Unpacks the object with this name.
+    ///
+    /// # Errors
+    /// When it is not what the name says, or a record is damaged.
+    pub fn decode(stretch: &StretchId, name: &LogName, packed: &[u8]) -> Result<Self> {
+        let wrong = |what: String| damaged(&stretch.name(Object::Log(*name)), what);
+        let length = name.end.since(name.first).saturating_add(SEGMENT_HEADER_SIZE);
+        // LZ4 makes nothing smaller than a 255th.
+        let mut bytes = Vec::with_capacity(length.min(packed.len() as u64 * 255) as usize);
+        let mut frame = lz4_flex::frame::FrameDecoder::new(packed).take(length.saturating_add(1));
+        frame.read_to_end(&mut bytes).map_err(|error| wrong(format!("it cannot be unpacked: {error}")))?;
+        let (header, _) = SegmentHeader::decode(&bytes).map_err(|fault| wrong(fault.to_string()))?;
+        if (header.shard, header.first_lsn, bytes.len() as u64) != (stretch.shard, name.first, length) {
+            return Err(wrong("its shard, its first LSN or its length is not what its name says".into()));
+        }
+        let (piece, mut at) = (Self { first: name.first, bytes }, name.first);
+        while at < name.end {
+            let record =
+                decode_record(piece.from(at), at).map_err(|fault| wrong(format!("LSN {at}: {fault}")))?;
+            let is_open = record.end() == name.end && record.header.flags & MORE_FOLLOWS != 0;
+            if record.header.epoch != name.epoch || record.header.wall_clock_ms > name.newest_ms || is_open {
+                return Err(wrong(format!("the record at LSN {at} is not what the name says")));
+            }
+            at = record.end();
+        }
+        Ok(piece)
+    }
+
+    /// The bytes of the log from this LSN on, which must be within the piece.
+    pub fn from(&self, lsn: Lsn) -> &[u8] {
+        &self.bytes[(SEGMENT_HEADER_SIZE + lsn.since(self.first)) as usize..]
+    }
+
+    /// The record that begins at this LSN.
+    pub(crate) fn record(&self, lsn: Lsn) -> RecordView<'_> {
+        view_checked_record(self.from(lsn), lsn)
+    }
+
+    /// All records.
+    pub fn records(&self) -> impl Iterator<Item = RecordView<'_>> {
+        let at = |lsn: Lsn| (!self.from(lsn).is_empty()).then(|| self.record(lsn));
+        std::iter::successors(at(self.first), move |record| at(record.end()))
+    }
+}
+
+/// The epoch of the record before this LSN.
+pub fn epoch_before(history: &EpochHistory, lsn: Lsn) -> Epoch {
+    history.iter().rfind(|(_, first)| *first < lsn).map_or(Epoch::ZERO, |(epoch, _)| *epoch)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objects_have_the_bytes_of_the_samples_and_every_changed_byte_is_noticed() {
+        let row = Row {
+            slot: 7,
+            sequence: 8,
+            raw_bytes: 9,
+            parts: vec![ImagePart { object: 0, offset: 10, bytes: 11 }],
+        };
+        let objects = vec![ImageObject { numbers: (1, 2, 3), bytes: 400 }];
+        let index = Index { objects, rows: vec![row], owned: vec![(0, 99)], began_ms: 12 };
+        let complete =
+            Complete { lsn: 1, epoch: 2, at_ms: 3, shards: vec![([4; 20], None), ([5; 20], Some(6))] };
+        let mark = Mark { at_ms: 1, shards: vec![([2; 20], 3, 4)] };
+        let written = [
+            ("index", encode("i", &index)),
+            ("complete", encode("c", &complete)),
+            ("mark", encode("m", &mark)),
+        ];
+        let written = written.map(|(name, bytes)| (name.to_owned(), bytes));
+        crate::samples::check("archive-objects", &written);
+        assert_eq!(Index::decode("i", &written[0].1).unwrap(), index);
+        assert!(Index::decode("other", &written[0].1).is_err());
+        for at in 0..written[0].1.len() {
+            let mut bytes = written[0].1.clone();
+            bytes[at] ^= 1;
+            assert!(Index::decode("i", &bytes).is_err());
+        }
+    }
+}

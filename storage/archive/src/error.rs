@@ -1,0 +1,27 @@
+//! Why the archive cannot be used.
+
+/// Why the archive cannot be used.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ArchiveError {
+    /// The storage does not do what it is asked to.
+    #[error("{0}")]
+    Storage(String),
+    /// An object is missing, or is not as it was written.
+    #[error("the archive is damaged: {object}: {what}")]
+    Damaged {
+        /// Its name, or that of the folder in which it should be.
+        object: String,
+        /// What is wrong.
+        what: String,
+    },
+    /// The node's own data cannot be read.
+    #[error("{0}")]
+    Node(String),
+}
+
+/// The result of work on an archive.
+pub type Result<T, E = ArchiveError> = std::result::Result<T, E>;
+
+pub(crate) fn damaged(object: &str, what: impl ToString) -> ArchiveError {
+    ArchiveError::Damaged { object: object.to_owned(), what: what.to_string() }
+}

@@ -1,0 +1,38 @@
+//! The archive: masters copy their log and slot images to a folder or to S3, and any past moment is made from
+//! them. docs/design/decisions/0019-the-archive.md says why it is built so. The modules are listed in layer
+//! order, lowest first.
+
+/// Why the archive cannot be used.
+mod error;
+/// What the archive needs of a storage.
+pub mod objects;
+/// A folder or an S3 bucket as that storage.
+pub mod platform;
+/// FORMAT: the names of the objects.
+pub mod names;
+/// FORMAT: the contents of the objects.
+pub mod contents;
+/// One unbroken stretch of a shard's log, with its indexes.
+pub mod stretch;
+/// Uploads one shard.
+pub mod upload;
+/// Deletes what no moment needs any more.
+pub mod prune;
+/// What an archive has of one cluster.
+pub mod catalog;
+/// Reads the records of a stretch.
+pub mod records;
+/// Finds the place of a moment in each shard's log.
+pub mod plan;
+/// Makes the slots of a moment.
+pub mod restore;
+
+#[cfg(test)]
+mod tests;
+
+/// Bytes that earlier versions wrote, for the tests of the formats.
+#[cfg(test)]
+#[path = "../../../tests/formats/samples.rs"]
+mod samples;
+
+pub use error::{ArchiveError, Result};

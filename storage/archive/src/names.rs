@@ -1,0 +1,173 @@
+//! FORMAT: the names of the objects below an archive's URL. Numbers have a fixed width, so a listing is in
+//! the order of the log.
+//!
+//! ```text
+//! <cluster>/complete/<shard>-<stretch>                            the only object that is ever overwritten
+//! <cluster>/marks/<name>
+//! <cluster>/<shard>/<stretch>/log/<epoch>-<first>-<end>-<ms>.lz4  records of one epoch; ms: the latest of their times
+//! <cluster>/<shard>/<stretch>/images/<from>-<pass>-<number>.img   slot images, made for an index
+//! <cluster>/<shard>/<stretch>/index/<end>-<from>-<epoch>-<ms>     where each slot's image is
+//!
+//! cluster  the cluster's id; of a node without a cluster, the id of its shard
+//! stretch  when it began, ms since 1970, or one more than the stretch before
+//! from     the images lack only records from this LSN on
+//! end      they have no record beyond this LSN; epoch is that of the record before it
+//! ```
+
+use holdfast_ids::{ClusterId, Epoch, Lsn, ShardId};
+
+/// Names a stretch of a shard's log.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub struct StretchId {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The shard.
+    pub shard: ShardId,
+    /// A later stretch has a higher one.
+    pub number: u64,
+}
+
+/// The name of a piece of log.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct LogName {
+    /// The epoch of its records.
+    pub epoch: Epoch,
+    /// Where it begins.
+    pub first: Lsn,
+    /// Where it ends.
+    pub end: Lsn,
+    /// The latest time of its records, ms since 1970.
+    pub newest_ms: u64,
+}
+
+/// The name of an index.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct IndexName {
+    /// Its images have no record beyond this LSN.
+    pub end: Lsn,
+    /// They lack only records from this LSN on.
+    pub from: Lsn,
+    /// The epoch of the record before `end`.
+    pub epoch: Epoch,
+    /// When the log ended at `end`, ms since 1970.
+    pub at_ms: u64,
+}
+
+/// What an object of a stretch is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Object {
+    /// A piece of log.
+    Log(LogName),
+    /// An index.
+    Index(IndexName),
+    /// Images: `from` of the index for which they were made, a random number of that pass, and a counter.
+    Images(Lsn, u64, u64),
+    /// How far the stretch is complete.
+    Complete,
+}
+
+fn numbers<const N: usize>(text: &str) -> Option<[u64; N]> {
+    text.split('-').map(|number| number.parse().ok()).collect::<Option<Vec<u64>>>()?.try_into().ok()
+}
+
+impl StretchId {
+    /// The folder of its log, images and indexes.
+    pub fn folder(&self) -> String {
+        format!("{}/{}/{:013}", self.cluster, self.shard, self.number)
+    }
+
+    /// The whole name of one of its objects.
+    pub fn name(&self, object: Object) -> String {
+        let folder = self.folder();
+        match object {
+            Object::Log(LogName { epoch, first, end, newest_ms }) => {
+                format!("{folder}/log/{:020}-{:020}-{:020}-{newest_ms:013}.lz4", epoch.0, first.0, end.0)
+            }
+            Object::Index(IndexName { end, from, epoch, at_ms }) => {
+                format!("{folder}/index/{:020}-{:020}-{:020}-{at_ms:013}", end.0, from.0, epoch.0)
+            }
+            Object::Images(from, pass, number) => {
+                format!("{folder}/images/{:020}-{pass:020}-{number:06}.img", from.0)
+            }
+            Object::Complete => {
+                format!("{}/{}-{:013}", complete_folder(self.cluster), self.shard, self.number)
+            }
+        }
+    }
+}
+
+/// Reads a whole name. `None` for a mark, and for anything that holdfast has not written.
+pub fn parse(name: &str) -> Option<(StretchId, Object)> {
+    let (cluster, (shard, number), object) = match name.split('/').collect::<Vec<_>>()[..] {
+        [cluster, "complete", rest] => (cluster, rest.split_once('-')?, Object::Complete),
+        [cluster, shard, number, "log", rest] => {
+            let [epoch, first, end, newest_ms] =
+                numbers(rest.strip_suffix(".lz4")?).filter(|[_, first, end, _]| first < end)?;
+            (
+                cluster,
+                (shard, number),
+                Object::Log(LogName { epoch: Epoch(epoch), first: Lsn(first), end: Lsn(end), newest_ms }),
+            )
+        }
+        [cluster, shard, number, "index", rest] => {
+            let [end, from, epoch, at_ms] = numbers(rest).filter(|[end, from, _, _]| from <= end)?;
+            (
+                cluster,
+                (shard, number),
+                Object::Index(IndexName { end: Lsn(end), from: Lsn(from), epoch: Epoch(epoch), at_ms }),
+            )
+        }
+        [cluster, shard, number, "images", rest] => {
+            let [from, pass, counter] = numbers(rest.strip_suffix(".img")?)?;
+            (cluster, (shard, number), Object::Images(Lsn(from), pass, counter))
+        }
+        _ => return None,
+    };
+    let id = StretchId {
+        cluster: cluster.parse().ok()?,
+        shard: shard.parse().ok()?,
+        number: number.parse().ok()?,
+    };
+    (id.name(object) == name).then_some((id, object))
+}
+
+/// The folder of the objects [`Object::Complete`].
+pub fn complete_folder(cluster: ClusterId) -> String {
+    format!("{cluster}/complete")
+}
+
+/// The folder of the marks.
+pub fn marks_folder(cluster: ClusterId) -> String {
+    format!("{cluster}/marks")
+}
+
+/// Whether a mark can have this name. It begins with a letter, so it is not taken for a time.
+pub fn is_mark_name(name: &str) -> bool {
+    name.len() <= 100
+        && name.starts_with(|letter: char| letter.is_ascii_alphabetic())
+        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_those_of_the_samples_and_are_read_again() {
+        let id = StretchId { cluster: ClusterId([1; 20]), shard: ShardId([2; 20]), number: 3 };
+        let objects = [
+            Object::Log(LogName { epoch: Epoch(4), first: Lsn(5), end: Lsn(6), newest_ms: 7 }),
+            Object::Index(IndexName { end: Lsn(9), from: Lsn(8), epoch: Epoch(4), at_ms: 7 }),
+            Object::Images(Lsn(8), 10, 11),
+            Object::Complete,
+        ];
+        crate::samples::check(
+            "archive-names",
+            &crate::samples::of_each(&objects, |object| id.name(*object).into_bytes()),
+        );
+        for object in objects {
+            assert_eq!(parse(&id.name(object)), Some((id, object)));
+            assert_eq!(parse(&format!("{}#1", id.name(object))), None);
+        }
+    }
+}

@@ -1,0 +1,357 @@
+//! Makes the slots of a moment: each shard's images and then its log up to the cut, with the code that a
+//! restart uses. A slot that moved near the cut may be in two shards then, or in none. [`Claim`] decides.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use holdfast_ids::{DatabaseId, SLOT_COUNT, SlotId};
+use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageDecoder};
+use holdfast_storage::log::{RecordKind, RecordView};
+use holdfast_storage::mutation::{Mutation, decode_body};
+use holdfast_storage::platform::sabotage::{self, Switch};
+use holdfast_storage::slots::Slot;
+use holdfast_storage::types::ValueRef;
+use holdfast_storage::writers::WriterNumber;
+use holdfast_storage::{MoveNote, is_note};
+
+use crate::catalog::Catalog;
+use crate::contents::{ImagePart, Index};
+use crate::error::{ArchiveError, Result, damaged};
+use crate::names::{Object, StretchId};
+use crate::objects::Objects;
+use crate::plan::{Cut, cut_from};
+use crate::platform::ReadAhead;
+use crate::records::Records;
+use crate::stretch::Stretch;
+
+/// Data are assumed to take this many times as much memory as their images, or as their log.
+const MEMORY_PER_BYTE: u64 = 2;
+
+/// Some slots as they were at a moment.
+#[derive(Default)]
+pub struct Restored {
+    /// The clients' data of each slot.
+    pub slots: BTreeMap<SlotId, Slot>,
+    /// The strings of the system's database that are no notes, as libraries of functions: slot and value by
+    /// key.
+    pub system: BTreeMap<Vec<u8>, (SlotId, Vec<u8>)>,
+    /// The highest fencing token that the shards could give next, in their newest epochs.
+    pub next_token: i64,
+    /// Slots whose keys were on their way, from a shard that the archive does not have at this moment.
+    pub on_their_way: Vec<SlotId>,
+}
+
+/// Why a shard's keys of a slot may be those of the moment. The highest one counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Claim {
+    /// It has keys, but the slot was taken from it without them.
+    Leftover,
+    /// The slot had just left, and these were its keys until then. If the other shard's cut is before their
+    /// arrival, no client has changed them since.
+    Left,
+    /// The slot was about to leave. Or it is empty, and only the index says that the shard had it.
+    Leaving,
+    /// The shard was serving the slot.
+    Serving,
+}
+
+/// One slot of one shard.
+#[derive(Default)]
+struct Traced {
+    data: Slot,
+    /// The last time at which the shard is known to have had the slot, unless it has left since.
+    owned_ms: Option<u64>,
+    /// The log shows that, and not only the index.
+    is_proven: bool,
+    /// The keys with which the slot left last, and when.
+    left: Option<(Box<Slot>, u64)>,
+}
+
+impl Traced {
+    fn apply(&mut self, record: &RecordView<'_>) -> Result<(), String> {
+        let (writer, at_ms) = (WriterNumber::of(&record.header), record.header.wall_clock_ms);
+        if writer == WriterNumber::MOVED_AWAY {
+            // An image may be newer than this record, and has nothing of these keys then.
+            let has_keys = record.header.sequence > self.data.sequence()
+                && !sabotage::is_on(Switch::MovedSlotNotRestored);
+            self.left = has_keys.then(|| (Box::new(self.data.take_keys()), at_ms));
+            (self.owned_ms, self.is_proven) = (None, false);
+        } else if writer == WriterNumber::MOVED_HERE
+            || !writer.is_move() && (self.is_proven || changes_keys(record))
+        {
+            (self.owned_ms, self.is_proven, self.left) = (Some(at_ms), true, None);
+        }
+        self.data.replay(record).map(drop).map_err(|error| error.to_string())
+    }
+
+    fn note(&self) -> Option<MoveNote> {
+        MoveNote::of(self.data.keyspace(DatabaseId::SYSTEM))
+    }
+
+    fn into_claim(mut self) -> Option<((Claim, u64), Slot)> {
+        let claim = match (self.note(), self.owned_ms) {
+            (Some(MoveNote::Out(_)), _) => Claim::Leaving,
+            (Some(MoveNote::Whole(_)) | None, Some(_)) if self.is_proven || self.data.holds_keys() => {
+                Claim::Serving
+            }
+            (Some(MoveNote::Whole(_)) | None, Some(_)) => Claim::Leaving,
+            (None, None) if self.data.holds_keys() => Claim::Leftover,
+            _ => return self.left.map(|(keys, at_ms)| ((Claim::Left, at_ms), *keys)),
+        };
+        Some(((claim, self.owned_ms.unwrap_or_default()), self.data.take_keys()))
+    }
+}
+
+/// Whether the record changes more than the system's database, of which every shard has its own.
+fn changes_keys(record: &RecordView<'_>) -> bool {
+    let (mut database, mut changes) = (DatabaseId::ZERO, false);
+    let read = decode_body(record.body, |mutation| match mutation {
+        Mutation::Database { database: next } => database = next,
+        _ => changes |= database != DatabaseId::SYSTEM,
+    });
+    read.is_ok() && changes
+}
+
+/// Divides slots into rounds whose data take about this much memory at most. Each round reads the log again.
+pub fn rounds(cuts: &[Cut], slots: &[SlotId], memory_bytes: u64) -> Vec<Vec<SlotId>> {
+    let log_bytes: u64 = cuts.iter().map(log_bytes).sum();
+    let (mut rounds, mut taken) = (vec![Vec::new()], 0);
+    for &slot in slots {
+        let imaged: u64 =
+            cuts.iter().filter_map(|cut| cut.index.row(slot.number())).map(|row| row.raw_bytes).sum();
+        let bytes = MEMORY_PER_BYTE * (imaged + log_bytes / u64::from(SLOT_COUNT));
+        if taken > 0 && taken + bytes > memory_bytes {
+            rounds.push(Vec::new());
+            taken = 0;
+        }
+        taken += bytes;
+        rounds.last_mut().expect("there is a first round").push(slot);
+    }
+    rounds
+}
+
+fn log_bytes(cut: &Cut) -> u64 {
+    cut.log.iter().map(|piece| piece.end.since(piece.first)).sum()
+}
+
+/// How many bytes [`restore`] will report for these slots.
+pub fn bytes_to_read(cuts: &[Cut], slots: &[SlotId]) -> u64 {
+    let images = |cut: &Cut| {
+        let parts = slots.iter().filter_map(|slot| cut.index.row(slot.number())).flat_map(|row| &row.parts);
+        parts.map(|part| u64::from(part.bytes)).sum::<u64>()
+    };
+    cuts.iter().map(|cut| images(cut) + log_bytes(cut)).sum()
+}
+
+/// Makes these slots, which must be ascending. `advance` gets the bytes that were read since its last call.
+///
+/// # Errors
+/// When an object is missing or damaged, or the storage does not answer.
+pub fn restore(
+    objects: &Arc<dyn Objects>,
+    cuts: &[Cut],
+    slots: &[SlotId],
+    advance: &mut dyn FnMut(u64),
+) -> Result<Restored> {
+    let (mut restored, mut claims) = (Restored::default(), BTreeMap::new());
+    for cut in cuts {
+        for (slot, traced) in slots.iter().copied().zip(replay(objects, cut, slots, None, advance)?) {
+            restored.next_token = restored.next_token.max(traced.data.next_token(cut.newest_epoch));
+            traced.data.keyspace(DatabaseId::SYSTEM).for_each(|key, value, _| {
+                if let ValueRef::String(text) = value
+                    && !is_note(key)
+                    && !cut.is_gone
+                {
+                    restored
+                        .system
+                        .entry(key.to_vec())
+                        .or_insert_with(|| (slot, text.bytes(&mut itoa::Buffer::new()).to_vec()));
+                }
+            });
+            if matches!(traced.note(), Some(MoveNote::In(_) | MoveNote::Whole(_))) && traced.data.holds_keys()
+            {
+                restored.on_their_way.push(slot);
+            }
+            if let Some((claim, keys)) = traced.into_claim()
+                && (!cut.is_gone || matches!(claim.0, Claim::Left | Claim::Leaving))
+                && claims.get(&slot).is_none_or(|best| claim > *best)
+            {
+                claims.insert(slot, claim);
+                restored.slots.insert(slot, keys);
+            }
+        }
+    }
+    restored.on_their_way.retain(|slot| !claims.contains_key(slot));
+    Ok(restored)
+}
+
+/// One shard's slots at its cut. With `up_to` each ends at the record that this index has of it.
+fn replay(
+    objects: &Arc<dyn Objects>,
+    cut: &Cut,
+    slots: &[SlotId],
+    up_to: Option<&Index>,
+    advance: &mut dyn FnMut(u64),
+) -> Result<Vec<Traced>> {
+    /// Progress is reported in steps of this many bytes.
+    const STEP_BYTES: u64 = 1 << 20;
+    let mut places = vec![None; SLOT_COUNT.into()];
+    let mut traced = Vec::with_capacity(slots.len());
+    for (place, slot) in slots.iter().enumerate() {
+        let is_owned = cut.index.owned.iter().any(|&(first, last)| (first..=last).contains(&slot.number()));
+        traced.push(Traced { owned_ms: is_owned.then_some(cut.index.began_ms), ..Traced::default() });
+        places[slot.index()] = Some(place);
+    }
+    load_images(objects, cut.stretch, &cut.index, slots, advance, &mut |place, data| {
+        traced[place].data = data;
+        Ok(())
+    })?;
+    let (mut records, mut unreported) = (Records::new(objects, cut.stretch, &cut.log), 0);
+    while let Some(record) = records.take()? {
+        unreported += record.bytes.len() as u64;
+        if unreported >= STEP_BYTES {
+            advance(std::mem::take(&mut unreported));
+        }
+        let header = record.header;
+        if let (RecordKind::Mutations, Some(place)) = (header.kind, places[header.slot.index()])
+            && up_to.is_none_or(|index| {
+                index.row(header.slot.number()).is_some_and(|row| header.sequence.0 <= row.sequence)
+            })
+            && let Err(what) = traced[place].apply(&record)
+        {
+            return Err(damaged(&records.object(), what));
+        }
+    }
+    advance(unreported);
+    Ok(traced)
+}
+
+/// Calls `each` with the place in `slots` and the data of each slot that has an image.
+fn load_images(
+    objects: &Arc<dyn Objects>,
+    stretch: StretchId,
+    index: &Index,
+    slots: &[SlotId],
+    advance: &mut dyn FnMut(u64),
+    each: &mut dyn FnMut(usize, Slot) -> Result<()>,
+) -> Result<()> {
+    // In the order in which they were written: the parts of an image follow each other then.
+    let mut wanted: BTreeMap<_, Vec<(ImagePart, usize, u64)>> = BTreeMap::new();
+    for (place, row) in
+        slots.iter().enumerate().filter_map(|(place, slot)| Some((place, index.row(slot.number())?)))
+    {
+        row.parts.iter().for_each(|part| {
+            wanted.entry(index.objects[part.object]).or_default().push((*part, place, row.sequence))
+        });
+    }
+    let mut coming = ReadAhead::default();
+    for (object, mut parts) in wanted {
+        parts.sort_by_key(|(part, ..)| part.offset);
+        let first = u64::from(parts[0].0.offset);
+        let end = parts
+            .iter()
+            .map(|(part, ..)| u64::from(part.offset) + u64::from(part.bytes))
+            .max()
+            .unwrap_or(first);
+        let (objects, name) = (objects.clone(), object.name(&stretch));
+        coming.push(end - first, move || Ok((objects.read(&name, Some(first..end))?, name, parts)));
+    }
+    let (mut decoder, mut data, mut name) = (ImageDecoder::new(), Slot::default(), String::new());
+    while let Some((bytes, object, parts)) = coming.pop()? {
+        name = object;
+        for &(part, place, sequence) in &parts {
+            let at = (part.offset - parts[0].0.offset) as usize;
+            let wrong = |what: &dyn std::fmt::Display| {
+                damaged(&name, format!("the image of slot {}: {what}", slots[place]))
+            };
+            let mut chunks =
+                bytes.get(at..at + part.bytes as usize).ok_or_else(|| wrong(&"the object ends before it"))?;
+            while !chunks.is_empty() {
+                let ChunkHeader { stamp, index: number, .. } =
+                    ChunkHeader::decode(chunks).map_err(|error| wrong(&error))?;
+                if (stamp.shard, stamp.slot, stamp.sequence.0) != (stretch.shard, slots[place], sequence) {
+                    return Err(wrong(&"it is not the one that the index names"));
+                }
+                if number == 0 {
+                    data.begin_load(stamp.sequence, stamp.lsn);
+                }
+                let mut loaded = Ok(());
+                let pushed = decoder.push_chunk(chunks, |_, entry| {
+                    if loaded.is_ok() {
+                        loaded = data.load_entry(
+                            entry.database,
+                            entry.key,
+                            entry.value,
+                            entry.expiry_ms,
+                            entry.is_more,
+                        );
+                    }
+                });
+                chunks = &chunks[pushed.map_err(|error| wrong(&error))?.chunk_length() as usize..];
+                loaded.map_err(|error| wrong(&error))?;
+                if decoder.is_done() {
+                    decoder.restart();
+                    each(place, std::mem::take(&mut data))?;
+                }
+            }
+            advance(part.bytes.into());
+        }
+    }
+    if decoder.stamp().is_some() { Err(damaged(&name, "its last image is not complete")) } else { Ok(()) }
+}
+
+/// The way from a stretch's index before the newest to the newest one.
+pub struct Rehearsal {
+    /// From the older index to the end of the newer one.
+    pub cut: Cut,
+    newer: Index,
+    name: String,
+}
+
+impl Rehearsal {
+    /// Checks by the listing that nothing of this stretch is missing. `None` if it has only one index.
+    ///
+    /// # Errors
+    /// What is missing or damaged.
+    pub fn of(catalog: &Catalog, stretch: &Stretch) -> Result<Option<Self>> {
+        let Some(&oldest) = stretch.indexes.first() else { return Ok(None) };
+        stretch.check_end()?;
+        cut_from(catalog, stretch, oldest, stretch.end(), 0)?;
+        let [.., older, newer] = stretch.indexes[..] else { return Ok(None) };
+        let (cut, name) = (
+            cut_from(catalog, stretch, older, newer.end, newer.at_ms)?,
+            stretch.id.name(Object::Index(newer)),
+        );
+        Ok(Some(Self { cut, newer: stretch.read_index(&*catalog.objects, newer)?, name }))
+    }
+
+    /// Makes these slots from the older images and the log, and compares them with the newer images, which
+    /// the master has made from its memory. Returns how many it has compared.
+    ///
+    /// # Errors
+    /// The first difference, and as [`restore`].
+    pub fn compare(
+        &self,
+        objects: &Arc<dyn Objects>,
+        slots: &[SlotId],
+        advance: &mut dyn FnMut(u64),
+    ) -> Result<u64> {
+        let replayed = replay(objects, &self.cut, slots, Some(&self.newer), advance)?;
+        let mut compared = 0;
+        load_images(objects, self.cut.stretch, &self.newer, slots, &mut |_| (), &mut |place, image| {
+            let (data, slot) = (&replayed[place].data, slots[place]);
+            compared += 1;
+            // Another master may have made the older image later.
+            let is_same = data.sequence() > image.sequence()
+                || (data.sequence(), data.digest()) == (image.sequence(), image.digest());
+            let differs = || -> ArchiveError {
+                damaged(
+                    &self.name,
+                    format!("the image of slot {slot} is not what the older image and the log give"),
+                )
+            };
+            is_same.then_some(()).ok_or_else(differs)
+        })?;
+        Ok(compared)
+    }
+}

@@ -1,0 +1,195 @@
+//! Uploads the images for one index. They are made from memory, one slot after the other, while commands go
+//! on. A slot that has had no record since the last index keeps its image.
+
+use std::collections::BTreeMap;
+
+use holdfast_ids::{Lsn, SlotId};
+use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageBuilder};
+use holdfast_storage::platform::{clock, random};
+use holdfast_storage::store::SendImageError;
+
+use super::step::{Leading, OBJECT_BYTES, Role, Step, node_error};
+use crate::contents::{self, ImageObject, ImagePart, Index, Row, epoch_before};
+use crate::error::Result;
+use crate::names::{IndexName, Object};
+
+/// The making of one index.
+pub(super) struct Pass {
+    from: Lsn,
+    /// Makes the names of its objects differ from those of another master.
+    number: u64,
+    index: Index,
+    /// The number of the next slot.
+    next: u16,
+    /// For each object of the index before whose images are used again: its place in this one, once it has
+    /// one.
+    reused: BTreeMap<usize, Option<usize>>,
+    /// The object that is being filled: its place in the index, and its bytes.
+    open: Option<(usize, Vec<u8>)>,
+    /// Set when all images are uploaded. The index waits for the log that they have.
+    name: Option<IndexName>,
+    pub(super) is_done: bool,
+}
+
+impl Pass {
+    pub(super) fn new(leading: &mut Leading, role: &Role) -> Self {
+        let owned = role.slots.iter().map(|range| (range.first.number(), range.last.number())).collect();
+        let mut live: BTreeMap<usize, u64> = BTreeMap::new();
+        if let Some((_, before)) = &leading.index {
+            for part in before.rows.iter().flat_map(|row| &row.parts) {
+                *live.entry(part.object).or_default() += u64::from(part.bytes);
+            }
+            // A few live images would keep a large object for ever.
+            live.retain(|&object, bytes| {
+                *bytes * 4 >= before.objects[object].bytes || before.objects[object].bytes < 1 << 20
+            });
+        }
+        leading.weight = 0;
+        Self {
+            from: leading.archived,
+            number: random::seed(),
+            index: Index { owned, began_ms: clock::wall_clock_ms(), ..Index::default() },
+            next: 0,
+            reused: live.into_keys().map(|object| (object, None)).collect(),
+            open: None,
+            name: None,
+            is_done: false,
+        }
+    }
+
+    /// Uploads about one object. Returns whether more can be done at once.
+    pub(super) fn step(&mut self, step: &mut Step<'_>, leading: &mut Leading) -> Result<bool> {
+        if let Some(name) = self.name {
+            return self.finish(step, leading, name);
+        }
+        let (mut builder, uploaded) = (ImageBuilder::default(), step.progress.uploaded_objects);
+        while let Some(slot) = SlotId::new(self.next) {
+            self.upload_if_full(step, leading, OBJECT_BYTES)?;
+            if step.progress.uploaded_objects > uploaded {
+                return Ok(true);
+            }
+            let sequence = step.store.slots().with(slot, |slot| slot.sequence().0);
+            if sequence > 0 {
+                let row = match self.reuse(leading, slot, sequence) {
+                    Some(row) => row,
+                    None => self.make_image(step, leading, slot, &mut builder)?,
+                };
+                self.index.rows.push(row);
+            }
+            self.next += 1;
+        }
+        self.upload_if_full(step, leading, 0)?;
+        let (log, end) = (step.store.log(), step.store.log().end().lsn);
+        log.write_up_to(end).map_err(node_error)?;
+        self.name = Some(IndexName {
+            end,
+            from: self.from,
+            epoch: epoch_before(&log.epoch_history(), end),
+            at_ms: clock::wall_clock_ms(),
+        });
+        if leading.index.is_none() {
+            leading.next_round_ms = 0;
+        }
+        Ok(true)
+    }
+
+    fn reuse(&mut self, leading: &Leading, slot: SlotId, sequence: u64) -> Option<Row> {
+        let (_, before) = leading.index.as_ref()?;
+        let is_usable = |row: &&Row| {
+            row.sequence == sequence && row.parts.iter().all(|part| self.reused.contains_key(&part.object))
+        };
+        let mut row = before.row(slot.number()).filter(is_usable)?.clone();
+        for part in &mut row.parts {
+            part.object = *self.reused.get_mut(&part.object)?.get_or_insert_with(|| {
+                self.index.objects.push(before.objects[part.object]);
+                self.index.objects.len() - 1
+            });
+        }
+        Some(row)
+    }
+
+    fn make_image(
+        &mut self,
+        step: &mut Step<'_>,
+        leading: &mut Leading,
+        slot: SlotId,
+        builder: &mut ImageBuilder,
+    ) -> Result<Row> {
+        let (store, mut row, mut taken) = (step.store, Row { slot: slot.number(), ..Row::default() }, Ok(()));
+        let sent = store.send_image(slot, builder, &mut |chunks| {
+            taken = self.take_chunks(step, leading, &mut row, &chunks);
+            taken.is_ok()
+        });
+        match sent {
+            Ok(()) | Err(SendImageError::Unwanted) => taken.map(|()| row),
+            Err(error) => Err(node_error(error)),
+        }
+    }
+
+    fn take_chunks(
+        &mut self,
+        step: &mut Step<'_>,
+        leading: &mut Leading,
+        row: &mut Row,
+        mut chunks: &[u8],
+    ) -> Result<()> {
+        while !chunks.is_empty() {
+            let header = ChunkHeader::decode(chunks).map_err(node_error)?;
+            let (chunk, rest) = chunks.split_at(header.chunk_length() as usize);
+            if header.index == 0 {
+                // The image begins anew if the slot was emptied meanwhile.
+                row.parts.clear();
+            } else if self.upload_if_full(step, leading, OBJECT_BYTES)? {
+                // One slot may have all the data, and the log must not wait for it.
+                while step.upload_log(leading)? && leading.round.is_some() && step.can_continue(leading) {}
+            }
+            (row.sequence, row.raw_bytes) = (header.stamp.sequence.0, header.raw_end());
+            let (object, bytes) = self.open.get_or_insert_with(|| {
+                let numbers = (self.from.0, self.number, self.index.objects.len() as u64);
+                self.index.objects.push(ImageObject { numbers, bytes: 0 });
+                (self.index.objects.len() - 1, Vec::new())
+            });
+            match row.parts.last_mut().filter(|part| part.object == *object) {
+                Some(part) => part.bytes += chunk.len() as u32,
+                None => row.parts.push(ImagePart {
+                    object: *object,
+                    offset: bytes.len() as u32,
+                    bytes: chunk.len() as u32,
+                }),
+            }
+            bytes.extend_from_slice(chunk);
+            chunks = rest;
+        }
+        Ok(())
+    }
+
+    /// Uploads the open object if it has at least this many bytes. It stays open if that fails.
+    fn upload_if_full(&mut self, step: &mut Step<'_>, leading: &Leading, full: usize) -> Result<bool> {
+        let Some((place, bytes)) = self.open.as_ref().filter(|(_, bytes)| bytes.len() >= full) else {
+            return Ok(false);
+        };
+        let object = &mut self.index.objects[*place];
+        object.bytes = bytes.len() as u64;
+        step.put(&object.name(&leading.id), bytes.clone())?;
+        self.open = None;
+        Ok(true)
+    }
+
+    /// Images may have records that were not committed. So they count only when the archive has that log.
+    fn finish(&mut self, step: &mut Step<'_>, leading: &mut Leading, name: IndexName) -> Result<bool> {
+        if leading.archived < name.end || !step.can_continue(leading) {
+            return Ok(false);
+        }
+        let object = leading.id.name(Object::Index(name));
+        step.put(&object, contents::encode(&object, &self.index))?;
+        if step.progress.restorable_from_ms.is_none() && !step.settings.is_backup {
+            tracing::info!(
+                bytes = self.index.stored_bytes(),
+                "the archive has all slot images: every moment from now on can be restored"
+            );
+        }
+        step.progress.restorable_from_ms.get_or_insert(name.at_ms);
+        (leading.index, self.is_done) = (Some((name, std::mem::take(&mut self.index))), true);
+        Ok(false)
+    }
+}

@@ -1,0 +1,125 @@
+//! Writes keys into a new data directory. They go straight to its log, so they need not fit into memory.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use holdfast_ids::{DatabaseId, SLOT_COUNT, SlotId, SlotSequence};
+
+use super::error::StoreError;
+use super::state::{Store, StoreConfig};
+use crate::log::AppendError;
+use crate::mutation::{Expiry, Mutation};
+use crate::platform::clock;
+use crate::slot_moves::TOKENS;
+use crate::slot_records::{SlotRecords, Stamp};
+use crate::types::{ValueRef, value_format};
+use crate::writers::WriterNumber;
+
+/// Keys are collected in a record, and records in the log's buffer, up to this many bytes.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// A data directory that is being written.
+pub struct NewDirectory {
+    store: Arc<Store>,
+    sequences: Vec<SlotSequence>,
+    /// The slot of `records`, and about how many bytes they have.
+    open: (SlotId, usize),
+    records: SlotRecords,
+    value: Vec<u8>,
+}
+
+impl NewDirectory {
+    /// The folder within a directory in which that is made. No node starts while it exists.
+    pub const UNFINISHED: &str = "unfinished-restore";
+
+    /// Begins the directory of a new node. `root` must be missing or empty.
+    ///
+    /// # Errors
+    /// When it cannot be made.
+    pub fn create(root: &Path) -> Result<Self, StoreError> {
+        let (store, _) = Store::open(root, StoreConfig::default())?;
+        let sequences = vec![SlotSequence::ZERO; SLOT_COUNT.into()];
+        Ok(Self {
+            store,
+            sequences,
+            open: (SlotId::default(), 0),
+            records: SlotRecords::default(),
+            value: Vec::new(),
+        })
+    }
+
+    /// Adds a key. Keys of one slot should follow each other.
+    ///
+    /// # Errors
+    /// When the log cannot be written.
+    pub fn add(
+        &mut self,
+        slot: SlotId,
+        database: DatabaseId,
+        key: &[u8],
+        value: ValueRef<'_>,
+        expiry_ms: Option<u64>,
+    ) -> Result<(), AppendError> {
+        let mut bytes = std::mem::take(&mut self.value);
+        bytes.clear();
+        value_format::encode(value, &mut bytes);
+        let expiry = expiry_ms.map_or(Expiry::Clear, Expiry::At);
+        self.push(slot, database, &Mutation::Restore { key: key.into(), value: bytes[..].into(), expiry })?;
+        self.value = bytes;
+        Ok(())
+    }
+
+    /// Makes the fencing tokens of all slots greater than `value`.
+    ///
+    /// # Errors
+    /// When the log cannot be written.
+    pub fn raise_tokens(&mut self, value: i64) -> Result<(), AppendError> {
+        let note = Mutation::SetInteger { key: TOKENS.into(), value };
+        SlotId::all().try_for_each(|slot| self.push(slot, DatabaseId::SYSTEM, &note))
+    }
+
+    fn push(
+        &mut self,
+        slot: SlotId,
+        database: DatabaseId,
+        mutation: &Mutation<'_>,
+    ) -> Result<(), AppendError> {
+        if self.open.0 != slot || self.open.1 >= BATCH_BYTES {
+            self.append()?;
+        }
+        self.open = (slot, self.open.1 + mutation.bytes_max());
+        self.records.push(database, mutation, self.store.log.record_size());
+        Ok(())
+    }
+
+    fn append(&mut self) -> Result<(), AppendError> {
+        if self.records.is_empty() {
+            return Ok(());
+        }
+        let (log, slot, mut left) = (&self.store.log, self.open.0, self.records.count());
+        let stamp = Stamp {
+            epoch: log.epoch(),
+            wall_clock_ms: clock::wall_clock_ms(),
+            writer: WriterNumber::default(),
+        };
+        self.records.finish(slot, &mut self.sequences[slot.index()], stamp, &mut left);
+        let end = log.append_group(self.records.finished())?;
+        self.records.clear();
+        self.open.1 = 0;
+        if end.since(log.positions().written_lsn()) >= BATCH_BYTES as u64 {
+            log.write_up_to(end)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Makes everything durable, and closes the directory as a node does that stops.
+    ///
+    /// # Errors
+    /// When the log or the directory's header cannot be written.
+    pub fn finish(mut self) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        self.append()?;
+        self.store.log.close()?;
+        Ok(self.store.directory.mark_stopped()?)
+    }
+}

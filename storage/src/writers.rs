@@ -1,0 +1,164 @@
+//! FORMAT: who has made a record. The upper seven bits of its flags are the number of its writer.
+//!
+//! ```text
+//!   0        not known, or the node itself: expiry, eviction
+//!   1        the move of a slot        2  the move has ended, the slot is here        3  the slot has left
+//!   4 to 127 a client
+//!
+//! note = the deletion of the key ":writer " address " " user " " name in the system's database
+//! ```
+//!
+//! A note says whom the number of its own record stands for, in this record and the following ones. No such
+//! key ever exists, so the note leaves no data. A connection repeats its note after [`NOTE_LASTS_MS`].
+
+use std::fmt;
+use std::sync::Arc;
+
+use holdfast_ids::DatabaseId;
+
+use crate::log::{RecordHeader, RecordKind, RecordView};
+use crate::mutation::{DecodeError, DeleteReason, Mutation, decode_body};
+
+/// A record of a client follows its note within this time. So a reader that wants to know all writers begins
+/// this much earlier.
+pub const NOTE_LASTS_MS: u64 = 10_000;
+
+const NOTE: &str = ":writer ";
+/// A note has at most this many characters of a user's name, and of a client's.
+const NAME_CHARACTERS_MAX: usize = 100;
+
+/// The number of a writer.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct WriterNumber(u8);
+
+impl WriterNumber {
+    /// The record belongs to a move: it has a note, or data that another shard's clients have written.
+    pub const MOVING: Self = Self(1);
+    /// The record ends the move by which the slot has come to this shard.
+    pub const MOVED_HERE: Self = Self(2);
+    /// The record deletes the slot's keys, because another shard has them now.
+    pub const MOVED_AWAY: Self = Self(3);
+    /// How many numbers there are for clients.
+    pub const CLIENTS: usize = 124;
+
+    /// The number with this index, below [`Self::CLIENTS`], among those for clients.
+    pub fn of_client(index: usize) -> Self {
+        debug_assert!(index < Self::CLIENTS);
+        Self(Self::MOVED_AWAY.0 + 1 + index as u8)
+    }
+
+    /// The writer of this record.
+    pub fn of(header: &RecordHeader) -> Self {
+        Self(header.flags >> 1)
+    }
+
+    /// Whether the record was made by the move of a slot.
+    pub fn is_move(self) -> bool {
+        (Self::MOVING.0..=Self::MOVED_AWAY.0).contains(&self.0)
+    }
+
+    /// The number as a record's flags have it.
+    pub(crate) fn flags(self) -> u8 {
+        self.0 << 1
+    }
+}
+
+/// A client that has written.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Writer {
+    /// Its IP address.
+    pub address: String,
+    /// Its user.
+    pub user: String,
+    /// What it has said with CLIENT SETNAME; may be empty.
+    pub name: String,
+}
+
+impl Writer {
+    /// The key of its note.
+    pub fn note_key(&self) -> Vec<u8> {
+        let short = |name: &str| name.chars().take(NAME_CHARACTERS_MAX).collect::<String>();
+        format!("{NOTE}{} {} {}", self.address, short(&self.user), short(&self.name)).into_bytes()
+    }
+
+    fn of_note(mutation: &Mutation<'_>) -> Option<Self> {
+        let Mutation::Delete { key, .. } = mutation else { return None };
+        let text = String::from_utf8_lossy(key.strip_prefix(NOTE.as_bytes())?);
+        let mut words = text.splitn(3, ' ').map(str::to_owned);
+        Some(Self { address: words.next()?, user: words.next()?, name: words.next()? })
+    }
+}
+
+/// `name (user at address)`. Control characters are escaped, because clients choose these names.
+impl fmt::Display for Writer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.name.as_str() {
+            "" => write!(f, "{} at {}", self.user.escape_debug(), self.address),
+            name => write!(f, "{} ({} at {})", name.escape_debug(), self.user.escape_debug(), self.address),
+        }
+    }
+}
+
+/// The note with this key.
+pub(crate) fn note(key: &[u8]) -> Mutation<'_> {
+    Mutation::Delete { key: key.into(), reason: DeleteReason::Command }
+}
+
+/// The contents of a record.
+#[derive(Default, Debug)]
+pub struct Changes<'r> {
+    /// Its mutations, each with its database. A writer's note is not among them.
+    pub mutations: Vec<(DatabaseId, Mutation<'r>)>,
+    /// The client that has made it, if that is known.
+    pub writer: Option<Arc<Writer>>,
+}
+
+/// Reads the records of one log, in their order, and knows their writers.
+pub struct ChangeReader([Option<Arc<Writer>>; 128]);
+
+impl Default for ChangeReader {
+    fn default() -> Self {
+        Self([const { None }; 128])
+    }
+}
+
+impl ChangeReader {
+    /// Reads the next record.
+    ///
+    /// # Errors
+    /// When its body cannot be read.
+    pub fn read<'r>(&mut self, record: &RecordView<'r>) -> Result<Changes<'r>, DecodeError> {
+        if record.header.kind != RecordKind::Mutations {
+            return Ok(Changes::default());
+        }
+        let known = &mut self.0[usize::from(WriterNumber::of(&record.header).0)];
+        let (mut mutations, mut database) = (Vec::new(), DatabaseId::ZERO);
+        decode_body(record.body, |mutation| match mutation {
+            Mutation::Database { database: next } => database = next,
+            _ => match (database == DatabaseId::SYSTEM).then(|| Writer::of_note(&mutation)).flatten() {
+                Some(writer) => *known = Some(Arc::new(writer)),
+                None => mutations.push((database, mutation)),
+            },
+        })?;
+        Ok(Changes { mutations, writer: known.clone() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notes_and_numbers_are_those_of_version_1() {
+        let writer = Writer { address: "::1".into(), user: "shop".into(), name: "cron\u{1b}".into() };
+        let key = writer.note_key();
+        assert_eq!(key, b":writer ::1 shop cron\x1b");
+        assert_eq!(writer.to_string(), r"cron\u{1b} (shop at ::1)");
+        assert_eq!(Writer::of_note(&note(&key)), Some(writer));
+        let last = WriterNumber::of_client(WriterNumber::CLIENTS - 1);
+        assert_eq!(
+            [WriterNumber::MOVED_AWAY, WriterNumber::of_client(0), last].map(WriterNumber::flags),
+            [6, 8, 254]
+        );
+    }
+}

@@ -1,0 +1,80 @@
+//! The objects of an archive: names, indexes, marks and pieces of log.
+
+use holdfast_archive::contents::{
+    self, Complete, ImageObject, ImagePart, Index, LogPiece, Mark, Row, encode_log,
+};
+use holdfast_archive::names::{IndexName, LogName, Object, StretchId};
+use holdfast_archive::objects::Listed;
+use holdfast_archive::stretch;
+use holdfast_ids::{Epoch, Lsn};
+use holdfast_storage::log::format::finish_crcs;
+use holdfast_storage::log::{RecordHeader, RecordKind, encode_record};
+
+use crate::checksums::write_crc;
+
+const LOG: LogName = LogName { epoch: Epoch(1), first: Lsn(0), end: Lsn(40), newest_ms: 9 };
+
+/// Reads the input as a listing, and as each kind of object.
+pub fn objects(input: &[u8]) {
+    let listed = |name: &str| Listed { name: name.to_owned(), bytes: 1, written_ms: None };
+    for stretch in
+        stretch::of_listing(&String::from_utf8_lossy(input).lines().map(listed).collect::<Vec<_>>())
+    {
+        assert!(stretch.pieces.iter().all(|piece| piece.first < piece.end));
+        assert!(stretch.pieces.is_sorted_by(|one, next| one.end <= next.first));
+        if let Ok(pieces) = stretch.between(stretch.first(), stretch.end()) {
+            assert!(pieces.is_sorted_by(|one, next| one.end == next.first));
+        }
+        stretch.unbroken_since_ms();
+    }
+    let (mut sealed, body) = (input.to_vec(), input.len().saturating_sub(4));
+    write_crc(&mut sealed, body..body + 4, 0..body);
+    if let Ok(index) = Index::decode("", &sealed) {
+        assert!(index.rows.iter().all(|row| index.row(row.slot) == Some(row)));
+    }
+    contents::decode::<Complete>("", &sealed).ok();
+    contents::decode::<Mark>("", &sealed).ok();
+    if let Ok(piece) = LogPiece::decode(&StretchId::default(), &LOG, input) {
+        assert_eq!(piece.records().last().map(|record| record.end()), Some(LOG.end));
+    }
+}
+
+/// The first inputs.
+pub fn seeds() -> Vec<Vec<u8>> {
+    let id = StretchId::default();
+    let names = [
+        Object::Log(LOG),
+        Object::Log(LogName { first: Lsn(30), end: Lsn(90), ..LOG }),
+        Object::Log(LogName { epoch: Epoch(2), first: Lsn(50), end: Lsn(70), ..LOG }),
+        Object::Index(IndexName { end: Lsn(40), from: Lsn(0), epoch: Epoch(1), at_ms: 9 }),
+    ];
+    let row =
+        Row { slot: 1, sequence: 2, raw_bytes: 3, parts: vec![ImagePart { object: 0, offset: 4, bytes: 5 }] };
+    let index = Index {
+        objects: vec![ImageObject { numbers: (1, 2, 3), bytes: 9 }],
+        rows: vec![row],
+        ..Index::default()
+    };
+    let (slot, sequence) = Default::default();
+    let mut record = Vec::new();
+    encode_record(
+        &mut record,
+        &RecordHeader {
+            kind: RecordKind::Mutations,
+            flags: 0,
+            slot,
+            epoch: LOG.epoch,
+            sequence,
+            wall_clock_ms: 9,
+        },
+        b"body",
+    );
+    finish_crcs(&mut record, LOG.first);
+    vec![
+        names.map(|object| id.name(object)).join("\n").into_bytes(),
+        contents::encode("", &index),
+        contents::encode("", &Complete { shards: vec![([1; 20], Some(2))], ..Complete::default() }),
+        contents::encode("", &Mark { at_ms: 1, shards: vec![([1; 20], 2, 3)] }),
+        encode_log(id.shard, &LOG, Vec::new(), &record),
+    ]
+}

@@ -1,0 +1,266 @@
+//! Finds a cluster's archive, has its masters bring it up to date, and says what it has.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::Args;
+use holdfast_archive::catalog::{self, Catalog};
+use holdfast_archive::objects::Objects;
+use holdfast_archive::stretch::Stretch;
+use holdfast_ids::{ClusterId, ShardId};
+use holdfast_server::resp::quoting;
+
+use crate::login::Login;
+use crate::nodes::{NodeClient, masters, parse_address};
+use crate::print::human_bytes;
+use crate::time::utc;
+
+/// The node that is asked when none is named: the first one of `holdfast up`.
+pub const DEFAULT_NODE: &str = "127.0.0.1:7000";
+/// For so long the masters may upload what the archive lacks, before it is read as it is.
+const UPLOAD_PATIENCE: Duration = Duration::from_secs(30);
+
+/// Which archive a command reads.
+#[derive(Args, Clone, Default)]
+pub struct ArchiveOptions {
+    /// s3://bucket/path or file:///path; default: what the nodes have as `archive`. For S3 set
+    /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL
+    #[arg(long, value_name = "URL", help_heading = "Archive")]
+    pub archive: Option<String>,
+    /// Any node of the running cluster; its masters first upload what the archive lacks. Default:
+    /// the node of --into, else 127.0.0.1:7000
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Archive")]
+    pub node: Option<String>,
+    /// The beginning of a cluster's id, if the archive has several; `holdfast wal ls URL` shows them
+    #[arg(long, value_name = "ID", help_heading = "Archive")]
+    pub cluster: Option<String>,
+    /// Do without this shard, or this stretch of its log (SHARD/STRETCH)
+    #[arg(long, value_name = "SHARD", value_parser = parse_shard, help_heading = "Archive")]
+    pub without: Vec<String>,
+    /// The login at the nodes.
+    #[command(flatten)]
+    pub login: Login,
+}
+
+fn parse_shard(text: &str) -> Result<String, &'static str> {
+    let is_valid = text.len() >= 8 && text.chars().all(|letter| letter.is_ascii_hexdigit() || letter == '/');
+    is_valid.then(|| text.to_owned()).ok_or("give at least the first 8 digits of a shard's id")
+}
+
+/// A master's answer to HF.ARCHIVE POSITION.
+pub struct Position(BTreeMap<String, String>);
+
+impl Position {
+    /// Asks with POSITION or UPLOAD.
+    ///
+    /// # Errors
+    /// When the node does not answer, or refuses.
+    pub fn ask(node: &mut NodeClient, word: &str) -> Result<Self> {
+        node.call(&["HF.ARCHIVE", word]).map(Self)
+    }
+
+    /// A field; empty if it is missing.
+    pub fn text(&self, field: &str) -> &str {
+        self.0.get(field).map_or("", String::as_str)
+    }
+
+    /// A field that is a number.
+    pub fn number(&self, field: &str) -> u64 {
+        self.text(field).parse().unwrap_or_default()
+    }
+}
+
+/// Has these masters upload all that they have acknowledged, and waits for it. Returns why each one has not.
+pub fn bring_up_to_date(masters: &mut [NodeClient], url: &str) -> Vec<String> {
+    let asked: Vec<_> = masters.iter_mut().map(|master| Position::ask(master, "UPLOAD")).collect();
+    let began = Instant::now();
+    let wait = |(master, asked): (&mut NodeClient, Result<Position>)| -> Result<()> {
+        let asked = asked?;
+        ensure!(
+            is_same_url(asked.text("url"), url),
+            "{} has archive {:?}",
+            master.address,
+            asked.text("url")
+        );
+        loop {
+            let now = Position::ask(master, "POSITION")?;
+            if now.number("published_ms") >= asked.number("now_ms") {
+                return Ok(());
+            }
+            // An error may be from before the storage came back.
+            let has_failed = !now.text("error").is_empty() && began.elapsed() > UPLOAD_PATIENCE / 10;
+            ensure!(!has_failed, "{}: {}", master.address, now.text("error"));
+            ensure!(
+                now.number("leads") == 1 || began.elapsed() < UPLOAD_PATIENCE / 10,
+                "{} does not lead its shard now",
+                master.address
+            );
+            ensure!(began.elapsed() < UPLOAD_PATIENCE, "{} is still uploading", master.address);
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    };
+    masters
+        .iter_mut()
+        .zip(asked)
+        .filter_map(|pair| wait(pair).err())
+        .map(|error| format!("{error:#}"))
+        .collect()
+}
+
+fn is_same_url(one: &str, other: &str) -> bool {
+    one.trim_end_matches('/') == other.trim_end_matches('/')
+}
+
+/// An archive that is open.
+pub struct Archive {
+    /// Its URL.
+    pub url: String,
+    /// What it has of each cluster that may be meant.
+    pub catalogs: Vec<Catalog>,
+    /// The cluster of the node that was asked, if that uploads to this archive.
+    pub running: Option<ClusterId>,
+}
+
+impl ArchiveOptions {
+    /// Opens and lists the archive. `node` is asked if the options name no other.
+    ///
+    /// # Errors
+    /// When neither the options nor the node name an archive, or it cannot be read, or is empty.
+    pub fn open(&self, node: Option<&str>) -> Result<Archive> {
+        let address = self.node.as_deref().or(node).unwrap_or(DEFAULT_NODE);
+        let (host, port) = parse_address(address)?;
+        let asked = NodeClient::connect(&host, port, &self.login)
+            .and_then(|mut node| Position::ask(&mut node, "POSITION"));
+        let (url, asked) = match (&self.archive, asked) {
+            (Some(url), asked) => {
+                (url.clone(), asked.ok().filter(|asked| is_same_url(asked.text("url"), url)))
+            }
+            (None, Ok(asked)) if asked.text("url").is_empty() => bail!(
+                "{address} has no archive. Name an archive or a backup with --archive URL. Without one, `holdfast wal diff DIR…` and `wal history KEY DIR…` read the nodes' own logs"
+            ),
+            (None, asked) => {
+                let asked =
+                    asked.context("name a node with --node HOST:PORT, or the archive with --archive URL")?;
+                (asked.text("url").to_owned(), Some(asked))
+            }
+        };
+        if asked.is_some() {
+            let (mut reached, mut troubles) = (Vec::new(), Vec::new());
+            for (host, port) in masters(address, &self.login)?.0 {
+                match NodeClient::connect(&host, port, &self.login) {
+                    Ok(master) => reached.push(master),
+                    Err(error) => troubles.push(error.to_string()),
+                }
+            }
+            for trouble in troubles.into_iter().chain(bring_up_to_date(&mut reached, &url)) {
+                eprintln!("warning: the archive may lack the newest writes: {trouble}");
+            }
+        }
+        let objects: Arc<dyn Objects> = holdfast_archive::platform::open(&url, false)?;
+        let mut clusters = catalog::clusters(&*objects).with_context(|| url.clone())?;
+        clusters.retain(|cluster| {
+            self.cluster.as_ref().is_none_or(|wanted| cluster.to_string().starts_with(wanted))
+        });
+        let read = |cluster| Catalog::read(objects.clone(), cluster, &self.without);
+        let mut catalogs =
+            clusters.into_iter().map(read).collect::<Result<Vec<_>, _>>().with_context(|| url.clone())?;
+        catalogs.retain(|catalog| !catalog.stretches.is_empty());
+        ensure!(
+            !catalogs.is_empty(),
+            "{url} has no archive and no backup{}",
+            if self.cluster.is_some() { " of this --cluster" } else { "" }
+        );
+        Ok(Archive { url, catalogs, running: asked.and_then(|asked| asked.text("cluster").parse().ok()) })
+    }
+}
+
+impl Archive {
+    /// The only cluster, or the running one.
+    ///
+    /// # Errors
+    /// When it is not clear which is meant.
+    pub fn into_one(mut self) -> Result<Catalog> {
+        let running = self.running;
+        self.prefer(|catalog| Some(catalog.cluster) == running);
+        ensure!(self.catalogs.len() == 1, "{}", self.several());
+        Ok(self.catalogs.remove(0))
+    }
+
+    /// Forgets the other clusters, if one is like this.
+    pub fn prefer(&mut self, is_meant: impl Fn(&Catalog) -> bool) {
+        if self.catalogs.iter().any(&is_meant) {
+            self.catalogs.retain(is_meant);
+        }
+    }
+
+    /// The error for an archive with several clusters.
+    pub fn several(&self) -> String {
+        format!("{} has several clusters: choose one with --cluster ID\n\n{}", self.url, self.contents())
+    }
+
+    /// Which moments each shard has, and the marks.
+    pub fn contents(&self) -> String {
+        self.catalogs.iter().map(contents).collect::<Vec<_>>().join("\n\n")
+    }
+}
+
+/// A key from the command line. In double quotes it is read as screens print it, with `\xff`.
+pub fn key_of(word: &OsStr) -> Vec<u8> {
+    let is_quoted = word.as_bytes().starts_with(b"\"");
+    match quoting::split(word.as_bytes()).ok().filter(|words| is_quoted && words.len() == 1) {
+        Some(mut words) => words.remove(0),
+        None => word.as_bytes().to_vec(),
+    }
+}
+
+/// The beginning of a shard's id, by which screens name it.
+pub fn short(shard: ShardId) -> String {
+    shard.to_string()[..8].to_owned()
+}
+
+fn contents(catalog: &Catalog) -> String {
+    let mut lines = vec![format!("cluster {}", catalog.cluster)];
+    let describe = |stretch: &Stretch| {
+        let span = |(first_ms, last_ms): (u64, u64)| match stretch.complete {
+            Some(_) => format!("every moment from {} to {}", utc(first_ms), utc(last_ms)),
+            None => format!("images of {}, for a backup if a mark follows", utc(first_ms)),
+        };
+        let moments = match stretch.spans() {
+            spans if spans.is_empty() => {
+                "no moment: its images are not complete, or objects are missing".to_owned()
+            }
+            spans => spans.into_iter().map(span).collect::<Vec<_>>().join(", then objects are MISSING, "),
+        };
+        let lost =
+            if stretch.has_lost_records() { "; it also has writes that a failover has lost" } else { "" };
+        format!(
+            "{moments}{lost}; LSN {} to {}, {}, stretch {}",
+            stretch.first(),
+            stretch.end(),
+            human_bytes(stretch.bytes),
+            stretch.id.number
+        )
+    };
+    for (shard, gone_ms) in catalog.shards() {
+        let mut rows: Vec<String> = catalog.of_shard(shard).map(describe).collect();
+        if rows.is_empty() {
+            rows.push(
+                "NOTHING: do its nodes have this `archive`, and is a folder the same one on all machines?"
+                    .into(),
+            );
+        }
+        rows.extend(gone_ms.filter(|ms| *ms > 0).map(|ms| format!("no slots since {}", utc(ms))));
+        lines.extend(rows.into_iter().map(|row| format!("  shard {}  {row}", short(shard))));
+    }
+    for name in &catalog.marks {
+        lines.push(format!(
+            "  mark {name}  {}",
+            catalog.mark(name).map_or_else(|error| error.to_string(), |mark| utc(mark.at_ms))
+        ));
+    }
+    lines.join("\n")
+}

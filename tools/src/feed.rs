@@ -1,0 +1,326 @@
+//! FORMAT: `holdfast feed`, every change in the archive as a line of JSON. Its readers cost the nodes
+//! nothing.
+//!
+//! ```text
+//! a change   {"shard", "lsn", "time_ms", "slot", "database", "writer", "more_follows", "mutation", and its fields as in `wal dump --json`}
+//! a gap      {"shard", "gap": why}
+//! --resume   {shard: [stretch, LSN, epoch of the record before it]}
+//! ```
+//!
+//! The shards are merged by time. A shard passes the records of a move only when the others have come as far,
+//! so the changes of a key stay in their order when its slot moves, as far as the masters' clocks agree.
+
+use std::collections::BTreeMap;
+use std::io::{BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::Args;
+use holdfast_archive::ArchiveError;
+use holdfast_archive::catalog::Catalog;
+use holdfast_archive::records::Records;
+use holdfast_archive::stretch::{Piece, Stretch};
+use holdfast_ids::{Lsn, ShardId};
+use holdfast_server::platform::replace_file;
+use holdfast_storage::log::MORE_FOLLOWS;
+use holdfast_storage::platform::clock::wall_clock_ms;
+use holdfast_storage::writers::{ChangeReader, NOTE_LASTS_MS, WriterNumber};
+use serde_json::json;
+
+use crate::archives::{ArchiveOptions, short};
+use crate::time;
+use crate::wal::dump::json;
+
+/// How often the archive is listed, and the positions are saved.
+const PERIOD: Duration = Duration::from_secs(2);
+/// For so long a shard without slots is waited for. It may have been switched off.
+const GONE_PATIENCE_MS: u64 = 120_000;
+
+/// Arguments of `holdfast feed`.
+#[derive(Args)]
+pub struct FeedArguments {
+    /// Keeps the position of each shard, and goes on from there. After a kill some lines may come again
+    #[arg(long, value_name = "FILE")]
+    resume: Option<PathBuf>,
+    /// Without a position: begin at this time, such as -10m; default: with the oldest change
+    #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "MOMENT")]
+    since: Option<u64>,
+    /// End when all that the archive has is printed
+    #[arg(long)]
+    once: bool,
+    #[command(flatten)]
+    from: ArchiveOptions,
+}
+
+/// The stretch, the LSN, and the epoch of the record before it.
+type Position = (u64, u64, u64);
+
+/// Where the feed is in one shard.
+#[derive(Default)]
+struct Lane {
+    /// What was printed.
+    position: Option<Position>,
+    /// Set once the lane has been placed in its stretch. Reading begins earlier, for the writers' notes.
+    read: Option<Lsn>,
+    records: Option<Records>,
+    changes: ChangeReader,
+    /// The shard has no more records up to this time.
+    complete_ms: u64,
+    /// It was said that the shard has left before it had uploaded everything.
+    has_ended: bool,
+}
+
+/// Prints the changes.
+///
+/// # Errors
+/// When the archive is damaged or has deleted what is next, or the output is closed. It waits for a storage
+/// that does not answer.
+pub fn feed(arguments: &FeedArguments, out: &mut dyn Write) -> Result<()> {
+    let mut lanes = arguments.resume.as_deref().map(read_positions).transpose()?.unwrap_or_default();
+    let mut archive = arguments.from.open(None)?;
+    archive.prefer(|catalog| catalog.stretches.iter().any(|stretch| lanes.contains_key(&stretch.id.shard)));
+    let mut catalog = archive.into_one()?;
+    ensure!(
+        catalog.is_continuous(),
+        "the feed needs an archive; this is a backup, or no master has finished an upload yet"
+    );
+    let shards = catalog.shards();
+    ensure!(
+        lanes.is_empty() || lanes.keys().any(|shard| shards.contains_key(shard)),
+        "the file of --resume is of another cluster"
+    );
+    let (since_ms, out) =
+        (arguments.since.filter(|_| lanes.is_empty()).unwrap_or(0), &mut BufWriter::new(out));
+    loop {
+        let save = |lanes: &BTreeMap<ShardId, Lane>, out: &mut dyn Write| -> Result<()> {
+            out.flush()?;
+            let positions: BTreeMap<_, _> =
+                lanes.iter().filter_map(|(shard, lane)| Some((shard.to_string(), lane.position?))).collect();
+            let Some(path) = &arguments.resume else { return Ok(()) };
+            replace_file(path, &serde_json::to_vec(&positions)?)
+                .with_context(|| format!("cannot write {}", path.display()))
+        };
+        let printed = print_all(&catalog, &mut lanes, since_ms, out, &save).and_then(|awaited| {
+            save(&lanes, out)?;
+            if !arguments.once {
+                std::thread::sleep(PERIOD);
+                catalog.list_new_log()?;
+            } else if let Some(shard) = awaited.map(short) {
+                bail!("slots move next, and the archive of the shard {shard} has not come as far. Run this again later, or with --without {shard}");
+            }
+            Ok(())
+        });
+        match printed {
+            Err(error)
+                if !arguments.once && matches!(error.downcast_ref(), Some(ArchiveError::Storage(_))) =>
+            {
+                eprintln!("warning: {error}; the feed tries again");
+                lanes.values_mut().for_each(|lane| lane.records = None);
+                std::thread::sleep(PERIOD);
+            }
+            Ok(()) if !arguments.once => {}
+            ended => return ended,
+        }
+    }
+}
+
+fn read_positions(path: &Path) -> Result<BTreeMap<ShardId, Lane>> {
+    let read = || -> Result<_> {
+        let positions: BTreeMap<String, Position> = match std::fs::read(path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                // Now, before anything is printed that would come again.
+                replace_file(path, b"{}")?;
+                BTreeMap::new()
+            }
+            bytes => serde_json::from_slice(&bytes?)?,
+        };
+        positions
+            .into_iter()
+            .map(|(shard, at)| Ok((shard.parse()?, Lane { position: Some(at), ..Lane::default() })))
+            .collect()
+    };
+    read().with_context(|| format!("cannot use the positions in {}", path.display()))
+}
+
+type Save<'s> = &'s dyn Fn(&BTreeMap<ShardId, Lane>, &mut dyn Write) -> Result<()>;
+
+/// Prints what the catalog has. Returns the shard for which a move has to wait, if there is one.
+fn print_all(
+    catalog: &Catalog,
+    lanes: &mut BTreeMap<ShardId, Lane>,
+    since_ms: u64,
+    out: &mut dyn Write,
+    save: Save<'_>,
+) -> Result<Option<ShardId>> {
+    let (shards, mut saved) = (catalog.shards(), Instant::now());
+    let mut heads = BTreeMap::new();
+    for &shard in shards.keys() {
+        heads.insert(shard, lanes.entry(shard).or_default().head(catalog, shard, since_ms, out)?);
+    }
+    while let Some(((at_ms, is_move), shard)) =
+        heads.iter().filter_map(|(shard, head)| Some(((*head)?, *shard))).min()
+    {
+        let is_behind = |(other, head): &(&ShardId, &Option<_>)| {
+            // A shard that has given away its last slots may not have uploaded its last changes.
+            let has_just_gone = |gone_ms: u64| {
+                lanes[*other].complete_ms < gone_ms && wall_clock_ms() < gone_ms + GONE_PATIENCE_MS
+            };
+            head.is_none() && lanes[*other].complete_ms < at_ms && shards[*other].is_none_or(has_just_gone)
+        };
+        if let Some((behind, _)) = heads.iter().find(|head| is_move && is_behind(head)) {
+            return Ok(Some(*behind));
+        }
+        let lane = lanes.entry(shard).or_default();
+        lane.print_group(shard, since_ms, out)?;
+        heads.insert(shard, lane.head(catalog, shard, since_ms, out)?);
+        if saved.elapsed() > PERIOD {
+            save(lanes, out)?;
+            saved = Instant::now();
+        }
+    }
+    for (shard, lane) in lanes.iter_mut().filter(|(_, lane)| !lane.has_ended) {
+        let gone_ms = shards.get(shard).copied().flatten().filter(|gone_ms| lane.complete_ms < *gone_ms);
+        if gone_ms.is_some_and(|gone_ms| gone_ms >= since_ms && wall_clock_ms() >= gone_ms + GONE_PATIENCE_MS)
+        {
+            let why = "the shard has left before it had uploaded its last changes";
+            writeln!(out, "{}", json!({ "shard": shard.to_string(), "gap": why }))?;
+            lane.has_ended = true;
+        }
+    }
+    Ok(None)
+}
+
+impl Lane {
+    /// The time of the next record, and whether it is of a move.
+    fn head(
+        &mut self,
+        catalog: &Catalog,
+        shard: ShardId,
+        since_ms: u64,
+        out: &mut dyn Write,
+    ) -> Result<Option<(u64, bool)>> {
+        loop {
+            if let Some(record) = self.records.as_mut().map(Records::peek).transpose()?.flatten() {
+                return Ok(Some((record.header.wall_clock_ms, WriterNumber::of(&record.header).is_move())));
+            }
+            let mut gap = |why: &str| writeln!(out, "{}", json!({ "shard": shard.to_string(), "gap": why }));
+            let own = self.position.map(|(number, ..)| number);
+            let Some(stretch) =
+                catalog.of_shard(shard).find(|stretch| own.is_none_or(|own| stretch.id.number >= own))
+            else {
+                return Ok(None);
+            };
+            let from = self.place(stretch, since_ms, &mut gap)?;
+            // Of a later stretch, too, which may have no log yet.
+            self.complete_ms = catalog.of_shard(shard).map(Stretch::last_ms).max().unwrap_or_default();
+            if from < stretch.end() {
+                self.records =
+                    Some(Records::new(&catalog.objects, stretch.id, &stretch.between(from, stretch.end())?));
+                continue;
+            }
+            let Some(next) =
+                catalog.of_shard(shard).find(|next| next.id > stretch.id && !next.pieces.is_empty())
+            else {
+                return Ok(None);
+            };
+            gap("the archive has a gap here, or the shard went back to older data")?;
+            *self = Self { position: Some((next.id.number, next.first().0, 0)), ..Self::default() };
+        }
+    }
+
+    /// Where reading goes on in this stretch.
+    fn place(
+        &mut self,
+        stretch: &Stretch,
+        since_ms: u64,
+        gap: &mut dyn FnMut(&str) -> std::io::Result<()>,
+    ) -> Result<Lsn> {
+        let notes_from = |at_ms: u64| {
+            let has_notes = |piece: &&Piece| piece.name.newest_ms.saturating_add(NOTE_LASTS_MS) >= at_ms;
+            stretch.pieces.iter().find(has_notes).map_or(stretch.end(), |piece| piece.first)
+        };
+        let Some((number, lsn, epoch)) = self.position else {
+            if stretch.pieces.is_empty() {
+                // The beginning of a stretch that is new may not be known yet.
+                return Ok(stretch.end());
+            }
+            let from = notes_from(since_ms);
+            (self.position, self.read) = (Some((stretch.id.number, from.0, 0)), Some(from));
+            return Ok(from);
+        };
+        let is_kept =
+            number == stretch.id.number && (Lsn(lsn) >= stretch.first() || stretch.pieces.is_empty());
+        ensure!(
+            is_kept,
+            "the archive no longer has the changes that are next: they are older than archive-keep, or it was emptied. Begin anew, without this --resume file"
+        );
+        let newer = stretch.pieces.get(stretch.pieces.partition_point(|piece| piece.name.epoch.0 <= epoch));
+        if let Some(newer) = newer.filter(|newer| epoch > 0 && newer.first.0 < lsn) {
+            gap(&format!(
+                "the changes from LSN {} on that were printed were lost in a failover",
+                newer.first
+            ))?;
+            (self.position, self.read) = (Some((number, newer.first.0, 0)), Some(newer.first));
+            return Ok(newer.first);
+        }
+        let before = || {
+            stretch.piece_before(Lsn(lsn)).map_or(Lsn(lsn), |piece| {
+                notes_from(stretch.piece_before(piece.first).map_or(0, |before| before.name.newest_ms))
+                    .min(piece.first)
+            })
+        };
+        Ok(*self.read.get_or_insert_with(before))
+    }
+
+    /// Prints the records of one command. Its lines are not mixed with those of another shard.
+    fn print_group(&mut self, shard: ShardId, since_ms: u64, out: &mut dyn Write) -> Result<()> {
+        let (Some(records), Some(position)) = (&mut self.records, &mut self.position) else { return Ok(()) };
+        let mut held = None;
+        while let Some(record) = records.take()? {
+            let (header, changes) = (record.header, self.changes.read(&record)?);
+            let is_wanted = record.lsn.0 >= position.1
+                && header.wall_clock_ms >= since_ms
+                && !WriterNumber::of(&header).is_move();
+            for (database, mutation) in changes
+                .mutations
+                .iter()
+                .filter(|(database, _)| is_wanted && *database != holdfast_ids::DatabaseId::SYSTEM)
+            {
+                let mut line = json::of(mutation);
+                line["shard"] = shard.to_string().into();
+                line["lsn"] = record.lsn.0.into();
+                line["time_ms"] = header.wall_clock_ms.into();
+                line["slot"] = header.slot.number().into();
+                line["database"] = database.0.into();
+                line["writer"] = json::of_writer(changes.writer.as_deref());
+                line["more_follows"] = true.into();
+                held.replace(line).iter().try_for_each(|line| writeln!(out, "{line}"))?;
+            }
+            if header.flags & MORE_FOLLOWS == 0 {
+                self.read = Some(record.end());
+                if record.end().0 > position.1 {
+                    *position = (position.0, record.end().0, header.epoch.0);
+                }
+                break;
+            }
+        }
+        if let Some(mut last) = held {
+            last["more_follows"] = false.into();
+            writeln!(out, "{last}")?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn positions_of_version_1_are_read() {
+        let (file, shard) = (tempfile::NamedTempFile::new().unwrap(), ShardId([0xab; 20]));
+        std::fs::write(file.path(), format!(r#"{{"{shard}":[1,2,3]}}"#)).unwrap();
+        assert_eq!(read_positions(file.path()).unwrap()[&shard].position, Some((1, 2, 3)));
+    }
+}

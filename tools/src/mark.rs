@@ -1,0 +1,144 @@
+//! `holdfast mark`: names the present moment. All masters hold writes back while the ends of their logs are
+//! read. So if a mark has a write, it has all that were acknowledged before that one was sent, in every
+//! shard.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::Args;
+use holdfast_archive::catalog::Catalog;
+use holdfast_archive::contents::{self, Mark};
+use holdfast_archive::names::{is_mark_name, marks_folder};
+use holdfast_archive::objects::Objects;
+use holdfast_archive::plan::{Moment, plan};
+use holdfast_ids::{ClusterId, ShardId};
+
+use crate::archives::{DEFAULT_NODE, Position, bring_up_to_date};
+use crate::login::Login;
+use crate::nodes::{NodeClient, masters};
+use crate::print::print_line;
+use crate::time::utc;
+
+/// If this program dies, writes go on after this time.
+const PAUSE: Duration = Duration::from_secs(1);
+const TRIES: usize = 3;
+
+/// Arguments of `holdfast mark`.
+#[derive(Args)]
+pub struct MarkArguments {
+    /// The name for `holdfast restore --until NAME`: a letter, then letters, digits, `-`, `_` and `.`
+    name: String,
+    /// Any node of the cluster
+    #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_NODE)]
+    node: String,
+    /// The archive, if this machine has it under another URL than the nodes
+    #[arg(long, value_name = "URL")]
+    archive: Option<String>,
+    #[command(flatten)]
+    login: Login,
+}
+
+/// Connects to all masters with slots.
+pub(crate) fn connect_to_masters(node: &str, login: &Login) -> Result<Vec<NodeClient>> {
+    let all = masters(node, login)?.0;
+    ensure!(!all.is_empty(), "{node} knows no master with slots");
+    all.iter().map(|(host, port)| NodeClient::connect(host, *port, login)).collect()
+}
+
+/// Makes the mark, and returns when it can be restored.
+///
+/// # Errors
+/// When a master does not answer or has no archive, or the name is taken. There is no mark then.
+pub fn mark(arguments: &MarkArguments) -> Result<()> {
+    let name = &arguments.name;
+    ensure!(
+        is_mark_name(name),
+        "a mark's name begins with a letter, and has up to 100 letters, digits, `-`, `_` and `.`"
+    );
+    let mut masters = connect_to_masters(&arguments.node, &arguments.login)?;
+    let first = Position::ask(&mut masters[0], "POSITION")?;
+    let (own_url, cluster) = (first.text("url"), first.text("cluster").parse()?);
+    ensure!(
+        !own_url.is_empty(),
+        "{} has no archive. `holdfast backup URL` keeps one moment without one",
+        masters[0].address
+    );
+    let objects = holdfast_archive::platform::open(arguments.archive.as_deref().unwrap_or(own_url), false)?;
+    let is_free = objects.get(&format!("{}/{name}", marks_folder(cluster)), None)?.is_none();
+    ensure!(is_free, "there is a mark {name} already, and it stays: choose another name");
+    let (mark, waited) = present_moment(&mut masters)?;
+    if let Some(trouble) = bring_up_to_date(&mut masters, own_url).first() {
+        bail!("there is no mark, because the archive does not have the present moment: {trouble}");
+    }
+    store(&objects, cluster, name, &mark)?;
+    let waited_ms = waited.as_secs_f64() * 1000.0;
+    print_line(format!(
+        "{name} is {}; writes waited for {waited_ms:.0} ms. To bring keys back: holdfast restore --until {name} --into HOST:PORT",
+        utc(mark.at_ms)
+    ));
+    Ok(())
+}
+
+/// Writes a mark, if the archive has all that it needs.
+pub(crate) fn store(
+    objects: &std::sync::Arc<dyn Objects>,
+    cluster: ClusterId,
+    name: &str,
+    mark: &Mark,
+) -> Result<()> {
+    let catalog = Catalog::read(objects.clone(), cluster, &[])?;
+    plan(&catalog, &Moment::Mark(mark.clone())).context("there is no mark")?;
+    let name = format!("{}/{name}", marks_folder(cluster));
+    Ok(objects.put(&name, contents::encode(&name, mark))?)
+}
+
+/// The ends of the masters' logs at one moment, and for how long writes have waited.
+pub(crate) fn present_moment(masters: &mut [NodeClient]) -> Result<(Mark, Duration)> {
+    for master in &mut *masters {
+        let is_free = Position::ask(master, "POSITION")?.number("paused") == 0;
+        ensure!(
+            is_free,
+            "{} holds writes back for someone else (CLIENT PAUSE, or a handover): try again in a moment",
+            master.address
+        );
+    }
+    for _ in 0..TRIES {
+        let (began, ms) = (Instant::now(), PAUSE.as_millis().to_string());
+        let mut paused = 0;
+        let pausing = masters.iter_mut().try_for_each(|master| {
+            master.call::<()>(&["CLIENT", "PAUSE", &ms, "WRITE"]).map(|()| paused += 1)
+        });
+        let positions: Result<Vec<Position>> = pausing
+            .and_then(|()| masters.iter_mut().map(|master| Position::ask(master, "POSITION")).collect());
+        // The nodes' clocks may be a little faster than this one.
+        let is_in_time = began.elapsed() < PAUSE * 4 / 5;
+        let ended: Vec<Result<()>> =
+            masters[..paused].iter_mut().map(|master| master.call(&["CLIENT", "UNPAUSE"])).collect();
+        let (positions, waited) = (positions?, began.elapsed());
+        ended.into_iter().collect::<Result<()>>()?;
+        let shards: BTreeSet<&str> = positions.iter().map(|position| position.text("shard")).collect();
+        let is_same = |position: &Position| {
+            position.number("leads") == 1 && position.text("shards").split(' ').eq(shards.iter().copied())
+        };
+        ensure!(
+            positions.iter().all(is_same),
+            "the cluster's masters have changed meanwhile, or one does not serve: try again"
+        );
+        // Someone else may have ended the pause.
+        if is_in_time && positions.iter().all(|position| position.number("paused") == 1) {
+            let place = |position: &Position| {
+                Ok((
+                    position.text("shard").parse::<ShardId>()?.0,
+                    position.number("end_lsn"),
+                    position.number("end_epoch"),
+                ))
+            };
+            let at_ms = positions.iter().map(|position| position.number("now_ms")).max().unwrap_or_default();
+            return Ok((Mark { at_ms, shards: positions.iter().map(place).collect::<Result<_>>()? }, waited));
+        }
+    }
+    bail!(
+        "{TRIES} times the masters have not all held writes back until they had answered, so there is no exact moment"
+    )
+}

@@ -1,0 +1,179 @@
+//! `holdfast restore`: brings back keys as they were at a past moment. The slots of that moment are made in
+//! this program's memory, in rounds if they do not fit. The modules are listed in layer order, lowest first.
+
+/// Which moment is meant, and why it cannot be had.
+mod moment;
+/// Which keys are wanted, and how they are read.
+mod reading;
+/// Puts keys into a running cluster.
+mod into_cluster;
+/// Puts keys into a new data directory.
+mod into_directory;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use clap::{ArgGroup, Args};
+use holdfast_archive::catalog::Catalog;
+use holdfast_archive::restore::{Rehearsal, bytes_to_read, rounds};
+use holdfast_ids::SlotId;
+use holdfast_server::config::value_kind;
+use holdfast_server::platform::available_memory_bytes;
+use holdfast_storage::platform::clock::wall_clock_ms;
+
+use crate::archives::{ArchiveOptions, short};
+use crate::print::{counted, grouped, print_line};
+use crate::progress::new_bar;
+use crate::time::utc;
+use reading::{Reading, Wanted};
+
+/// Arguments of `holdfast restore`.
+#[derive(Args)]
+#[command(group = ArgGroup::new("target").args(["into", "dir", "verify"]).required(true))]
+pub struct RestoreArguments {
+    /// The moment: '2026-12-23 14:02:59' (UTC, or with +01:00), -10m for ten minutes ago, or the name of a
+    /// mark or a backup. Default: the newest that there is
+    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
+    until: Option<String>,
+    /// Shards that were flushed in the minute after --until go on up to the last write before their flush
+    #[arg(long, requires = "until")]
+    before_flush: bool,
+    /// Copy the keys into this running cluster or lone node. Keys that exist there stay as they are
+    #[arg(long, value_name = "HOST:PORT")]
+    into: Option<String>,
+    /// Make a data directory with all slots, for `holdfast server --dir DIR`
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Rehearse: restore everything, compare it with newer images, keep nothing. Exits with 1 on a difference
+    #[arg(long, conflicts_with_all = ["pattern", "only"])]
+    verify: bool,
+    /// Only keys that match this pattern, as SCAN's MATCH
+    #[arg(long)]
+    pattern: Option<String>,
+    /// Only this key; may be repeated. '"a\xff"' is read as screens print it
+    #[arg(long, value_name = "KEY", conflicts_with = "pattern")]
+    only: Vec<OsString>,
+    /// Only keys of this database; may be repeated
+    #[arg(long, value_name = "NUMBER", conflicts_with = "verify")]
+    database: Vec<u8>,
+    /// Write the names of all keys that exist now and stay to this file, one in a line
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["dir", "verify", "replace"])]
+    list_kept: Option<PathBuf>,
+    /// Give keys that exist now their old values, too. Keys that did not exist then are never deleted
+    #[arg(long, conflicts_with_all = ["dir", "verify"])]
+    replace: bool,
+    /// Say what would come back, and change nothing
+    #[arg(long, conflicts_with_all = ["dir", "verify"])]
+    dry_run: bool,
+    /// For a new cluster whose clients use HF.LOCK: its fencing tokens begin above those of the old one
+    #[arg(long, conflicts_with_all = ["verify", "dry_run", "pattern", "only"])]
+    raise_tokens: bool,
+    /// About how much memory this program may take, such as 4gb; default: half of what is available
+    #[arg(long, value_name = "BYTES", value_parser = parse_memory)]
+    memory: Option<u64>,
+    #[command(flatten)]
+    from: ArchiveOptions,
+}
+
+fn parse_memory(text: &str) -> Result<u64, &'static str> {
+    value_kind::memory(text)
+        .filter(|bytes| *bytes >= 1 << 20)
+        .ok_or("give at least 1mb, such as 512mb or 4gb")
+}
+
+/// Does what the arguments say, and prints how it has gone.
+///
+/// # Errors
+/// When the archive does not have the moment or is damaged, or the target refuses keys.
+pub fn restore(arguments: &RestoreArguments) -> Result<()> {
+    let began = Instant::now();
+    if let Some(directory) = &arguments.dir {
+        into_directory::check(directory)?;
+    }
+    let mut archive = arguments.from.open(arguments.into.as_deref())?;
+    // The cluster of --into may be a new one that replaces the one that is meant.
+    let running = archive.running.filter(|_| arguments.verify || arguments.from.node.is_some());
+    archive.prefer(|catalog| Some(catalog.cluster) == running);
+    let chosen = moment::choose(&archive, arguments.until.as_deref(), arguments.before_flush)?;
+    chosen.lines.iter().for_each(print_line);
+    let reading = Reading {
+        objects: chosen.catalog.objects.clone(),
+        cuts: chosen.cuts,
+        wanted: Wanted::new(arguments.pattern.as_deref(), &arguments.only),
+        databases: arguments.database.clone(),
+        memory_bytes: arguments.memory.unwrap_or_else(|| available_memory_bytes() / 2),
+    };
+    match (&arguments.into, &arguments.dir) {
+        (Some(address), _) => {
+            let terms = into_cluster::Terms {
+                replaces: arguments.replace,
+                is_dry: arguments.dry_run,
+                raises_tokens: arguments.raise_tokens,
+            };
+            into_cluster::restore(
+                &reading,
+                address,
+                &arguments.from.login,
+                terms,
+                arguments.list_kept.as_deref(),
+            )?;
+        }
+        (None, Some(directory)) => into_directory::restore(&reading, directory, arguments.raise_tokens)?,
+        (None, None) => {
+            verify(&reading, chosen.catalog)?;
+            if arguments.until.is_none() && chosen.catalog.is_continuous() {
+                check_age(&reading, chosen.catalog)?;
+            }
+        }
+    }
+    print_line(format!("It took {:.1} s", began.elapsed().as_secs_f64()));
+    Ok(())
+}
+
+/// An archive that no node writes to any more is sound, but a rehearsal must not pass with it.
+fn check_age(reading: &Reading, catalog: &Catalog) -> Result<()> {
+    const AGE_MS_MAX: u64 = 3_600_000;
+    let shards = catalog.shards();
+    for cut in reading.cuts.iter().filter(|cut| shards[&cut.stretch.shard].is_none()) {
+        let (shard, end) = (short(cut.stretch.shard), utc(cut.at_ms));
+        let is_recent = wall_clock_ms().saturating_sub(cut.at_ms) < AGE_MS_MAX;
+        ensure!(
+            is_recent,
+            "the archive of the shard {shard} ends at {end}, more than an hour ago: ask holdfast status why"
+        );
+    }
+    Ok(())
+}
+
+fn verify(reading: &Reading, catalog: &Catalog) -> Result<()> {
+    let (mut keys, mut compared) = (0, 0);
+    reading.for_each_key(&mut |key| {
+        keys += u64::from(key.database.is_selectable());
+        Ok(())
+    })?;
+    let all: Vec<SlotId> = SlotId::all().collect();
+    for stretch in
+        catalog.stretches.iter().filter(|stretch| reading.cuts.iter().any(|cut| cut.stretch == stretch.id))
+    {
+        let Some(rehearsal) = Rehearsal::of(catalog, stretch)? else { continue };
+        let cuts = std::slice::from_ref(&rehearsal.cut);
+        let rounds = rounds(cuts, &all, reading.memory_bytes);
+        let bar = new_bar(rounds.iter().map(|slots| bytes_to_read(cuts, slots)).sum());
+        for slots in rounds {
+            compared += rehearsal.compare(&reading.objects, &slots, &mut |bytes| bar.inc(bytes))?;
+        }
+        bar.finish_and_clear();
+    }
+    ensure!(!reading.cuts.is_empty(), "no shard is left to restore");
+    let images = match compared {
+        0 => "there are no newer images to compare with yet".to_owned(),
+        _ => format!(
+            "{} slots that were made from older images and log are equal to their newest images",
+            grouped(compared)
+        ),
+    };
+    print_line(format!("{} restored, and every checksum is right; {images}", counted(keys, "key")));
+    Ok(())
+}

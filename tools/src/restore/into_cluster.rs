@@ -1,0 +1,397 @@
+//! Puts keys into a running cluster or lone node, with RESTORE. That refuses a key that exists, so nothing
+//! that a client has written is replaced, and a restore can be run again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{BufWriter, Write as _};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_ids::DatabaseId;
+use holdfast_server::library_format;
+use holdfast_server::partitioned_set::Directory;
+use holdfast_storage::platform::clock::wall_clock_ms;
+use holdfast_storage::redis_payload;
+use holdfast_storage::types::ValueRef;
+use redis::{Cmd, RedisResult, Value};
+
+use super::reading::{Extras, Key, Reading};
+use crate::import::connections::{REFUSED, Target, answer_of, command, longest_argument, text_of};
+use crate::import::extras::load_libraries;
+use crate::import::partitioned::{AT_ONCE, Listed, copy_part, is_occupied, restore_key};
+use crate::login::Login;
+use crate::nodes::{NodeClient, masters};
+use crate::print::{counted, grouped, print_line, quoted};
+
+/// A batch has at most this many keys, and about this many bytes.
+const BATCH: (usize, usize) = (1000, 4 << 20);
+/// For so long a shard of the target may be without a master.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// Errors after which the same request may succeed.
+const PASSING: [&str; 5] = ["MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN", "LOADING"];
+/// So many names of keys are shown.
+const EXAMPLES: usize = 3;
+
+/// What the operator wants.
+#[derive(Clone, Copy)]
+pub(super) struct Terms {
+    pub replaces: bool,
+    pub is_dry: bool,
+    pub raises_tokens: bool,
+}
+
+/// A key that is on its way.
+struct Entry {
+    name: Vec<u8>,
+    payload: Vec<u8>,
+    /// ms since 1970; 0: it does not expire.
+    expiry_ms: u64,
+}
+
+/// A partitioned sorted set. Its parts are in other slots, so it waits until all keys are read.
+struct Set {
+    database: i64,
+    name: Vec<u8>,
+    directory: Directory,
+    expiry_ms: Option<u64>,
+}
+
+struct Sender {
+    address: String,
+    target: Target,
+    terms: Terms,
+    longest: usize,
+    /// Keys that are not sent yet, and their bytes, by database.
+    batches: BTreeMap<i64, (Vec<Entry>, usize)>,
+    sets: Vec<Set>,
+    missing: u64,
+    existing: u64,
+    expired: u64,
+    /// Some of the keys that exist.
+    examples: Vec<String>,
+    /// Gets the names of all of them.
+    kept: Option<BufWriter<File>>,
+    /// How many keys the target has refused, and the first with the reason.
+    refused: (u64, String),
+}
+
+pub(super) fn restore(
+    reading: &Reading,
+    address: &str,
+    login: &Login,
+    terms: Terms,
+    list: Option<&Path>,
+) -> Result<()> {
+    let create = |path: &Path| File::create(path).with_context(|| format!("cannot write {}", path.display()));
+    let kept = list.map(create).transpose()?.map(BufWriter::new);
+    let all = masters(address, login)?.0;
+    let mut sender = Sender {
+        address: address.to_owned(),
+        longest: longest_argument(&all, login),
+        target: Target::new(address, login, all),
+        terms,
+        batches: BTreeMap::new(),
+        sets: Vec::new(),
+        missing: 0,
+        existing: 0,
+        expired: 0,
+        examples: Vec::new(),
+        kept,
+        refused: (0, String::new()),
+    };
+    sender.target.database(0)?;
+    let evicted_before = sender.evicted();
+    let done = reading.for_each_key(&mut |key| sender.take(&key)).and_then(|extras| {
+        Vec::from_iter(sender.batches.keys().copied())
+            .into_iter()
+            .try_for_each(|database| sender.send(database))?;
+        sender.send_sets(reading)?;
+        if terms.is_dry { Ok(()) } else { sender.send_extras(&extras) }
+    });
+    match done {
+        Err(error) if sender.missing > 0 && !terms.is_dry => {
+            bail!(
+                "{error:#}. {} had come back by then, and stay. When that is mended, the same command brings the rest",
+                counted(sender.missing, "key")
+            )
+        }
+        done => done?,
+    }
+    sender.kept.iter_mut().try_for_each(BufWriter::flush).context("cannot write the file of --list-kept")?;
+    sender.report()?;
+    let has_any = sender.missing + sender.existing + sender.expired > 0;
+    ensure!(
+        has_any || reading.is_all(),
+        "no such key existed then. --only takes a whole name, --pattern one with *; `holdfast wal history KEY` shows when a key existed"
+    );
+    match sender.evicted().saturating_sub(evicted_before) {
+        evicted @ 1.. if !terms.is_dry => bail!(
+            "the target has evicted {} meanwhile (maxmemory-policy), so not all keys are there. Raise maxmemory, and run this again",
+            counted(evicted, "key")
+        ),
+        _ => Ok(()),
+    }
+}
+
+impl Sender {
+    fn take(&mut self, key: &Key<'_>) -> Result<()> {
+        let (database, name, now_ms) = (i64::from(key.database.0), key.name.to_vec(), wall_clock_ms());
+        if !key.database.is_selectable() {
+            return Ok(());
+        }
+        let is_alive = key.expiry_ms.is_none_or(|expiry_ms| expiry_ms > now_ms);
+        if let Some(directory) = Directory::of_value(Some(key.value)).filter(|_| is_alive) {
+            self.sets.push(Set { database, name, directory, expiry_ms: key.expiry_ms });
+            return Ok(());
+        }
+        let Some(payload) = is_alive.then(|| redis_payload::write(key.value, now_ms)).flatten() else {
+            self.expired += 1;
+            return Ok(());
+        };
+        let (entries, bytes) = self.batches.entry(database).or_default();
+        *bytes += payload.len();
+        entries.push(Entry { name, payload, expiry_ms: key.expiry_ms.unwrap_or(0) });
+        if entries.len() >= BATCH.0 || *bytes >= BATCH.1 { self.send(database) } else { Ok(()) }
+    }
+
+    /// Runs commands, and again while the target has no master for them. The inner error is its refusal.
+    fn run(&mut self, database: i64, commands: &[Cmd]) -> Result<RedisResult<Vec<Value>>> {
+        let (began, mut has_failed) = (Instant::now(), false);
+        loop {
+            let why = match self.target.database(database).map(|connection| connection.run(commands)) {
+                Ok(Err(error)) if answer_of(&error).is_none_or(|answer| PASSING.contains(&answer.code())) => {
+                    error.into()
+                }
+                Ok(answer) => return Ok(answer),
+                Err(error) if has_failed => error,
+                Err(error) => return Err(error),
+            };
+            if began.elapsed() > PATIENCE {
+                return Err(why)
+                    .context(format!("the target has taken nothing for {} s", PATIENCE.as_secs()));
+            }
+            has_failed = true;
+            std::thread::sleep(Duration::from_millis(200));
+            self.find_masters();
+        }
+    }
+
+    /// Asks the nodes that are known until one answers, and connects anew through that one.
+    fn find_masters(&mut self) {
+        let known = self.target.masters.iter().map(|(host, port)| crate::nodes::address_text(host, *port));
+        let login = self.target.login.clone();
+        let found = [self.address.clone()]
+            .into_iter()
+            .chain(known)
+            .find_map(|address| Some((masters(&address, &login).ok()?.0, address)));
+        if let Some((all, address)) = found {
+            self.target = Target::new(&address, &login, all);
+        }
+    }
+
+    fn note_existing(&mut self, name: &[u8]) -> Result<()> {
+        self.existing += 1;
+        if self.examples.len() < EXAMPLES {
+            self.examples.push(quoted(&name[..name.len().min(100)]));
+        }
+        self.kept
+            .iter_mut()
+            .try_for_each(|kept| writeln!(kept, "{}", quoted(name)))
+            .context("cannot write the file of --list-kept")
+    }
+
+    fn note_refused(&mut self, name: &[u8], why: &str) {
+        self.refused.0 += 1;
+        if self.refused.1.is_empty() {
+            self.refused.1 = format!("{}: {why}", quoted(&name[..name.len().min(100)]));
+        }
+    }
+
+    fn send(&mut self, database: i64) -> Result<()> {
+        let (entries, _) = self.batches.remove(&database).unwrap_or_default();
+        let exists: Vec<Cmd> = entries.iter().map(|entry| command("EXISTS", &entry.name)).collect();
+        let (mut due, mut commands) = (Vec::new(), Vec::new());
+        for (entry, there) in entries.into_iter().zip(self.run(database, &exists)?.context(REFUSED)?) {
+            let is_there = there != Value::Int(0);
+            if is_there && !self.terms.replaces {
+                self.note_existing(&entry.name)?;
+            } else if entry.payload.len() > self.longest {
+                self.note_refused(&entry.name, "it is longer than the target's proto-max-bulk-len; restore it with --dir, and copy it from there with holdfast import");
+            } else {
+                let mut restore = command("RESTORE", &entry.name);
+                restore
+                    .arg(entry.expiry_ms)
+                    .arg(entry.payload)
+                    .arg("ABSTTL")
+                    .arg(self.terms.replaces.then_some("REPLACE"));
+                commands.push(restore);
+                due.push((entry.name, is_there));
+            }
+        }
+        let is_done = self.terms.is_dry || self.run(database, &commands)?.is_ok();
+        for ((name, is_there), restore) in due.into_iter().zip(commands) {
+            // If one command of the batch has failed, only each alone says which.
+            let refusal = if is_done {
+                None
+            } else {
+                self.run(database, &[restore])?.err().as_ref().and_then(answer_of)
+            };
+            match refusal {
+                Some(answer) if answer.code() == "ERR" => self.note_refused(&name, &text_of(&answer)),
+                // The key was missing a moment ago, so it is most likely from the batch.
+                Some(answer) if answer.code() != "BUSYKEY" => {
+                    bail!("the target answers {}", text_of(&answer))
+                }
+                _ if is_there => self.note_existing(&name)?,
+                _ => self.missing += 1,
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives each partitioned sorted set its key, and then the parts that the target lacks.
+    fn send_sets(&mut self, reading: &Reading) -> Result<()> {
+        let (mut sets, mut parts) = (std::mem::take(&mut self.sets), BTreeMap::new());
+        // An alias needs its set.
+        sets.sort_by_key(|set| set.directory.is_alias);
+        let mut named = Vec::new();
+        for set in &sets {
+            let is_there =
+                self.run(set.database, &[command("EXISTS", &set.name)])?.context(REFUSED)? != [Value::Int(0)];
+            let member = set.directory.to_member();
+            let refusal = if self.terms.is_dry {
+                None
+            } else {
+                restore_key(self.target.database(set.database)?, &set.name, &member, self.terms.replaces)?
+            };
+            match &refusal {
+                Some(why) if !is_occupied(why) && (!is_there || self.terms.replaces) => {
+                    self.note_refused(&set.name, why)
+                }
+                _ if is_there => self.note_existing(&set.name)?,
+                _ => self.missing += 1,
+            }
+            if refusal.is_some() || self.terms.is_dry {
+                continue;
+            }
+            named.push(set);
+            // At once: a later run would take the key for one that has been there.
+            let expiry = match set.expiry_ms {
+                _ if is_there && !self.terms.replaces => continue,
+                Some(expiry_ms) => command("PEXPIREAT", &set.name).arg(expiry_ms).clone(),
+                None => command("PERSIST", &set.name),
+            };
+            self.run(set.database, &[expiry])?.context(REFUSED)?;
+        }
+        if named.is_empty() {
+            return Ok(());
+        }
+        self.find_masters();
+        let open = Listed::in_target(&self.target)?.parts;
+        for set in named.iter().filter(|set| !set.directory.is_alias) {
+            let all = (0..set.directory.parts).map(|part| (set.directory.part_key(part), (*set, part)));
+            parts.extend(all.filter(|(key, _)| self.terms.replaces || !open.contains_key(key)));
+        }
+        let slots: BTreeSet<_> = parts.values().map(|(set, part)| set.directory.slot(*part)).collect();
+        let (target, replaces, mut opened) = (&mut self.target, self.terms.replaces, BTreeSet::new());
+        reading.read(&slots, &mut |key| {
+            if key.database == DatabaseId::PARTS {
+                opened.insert(key.name.to_vec());
+            }
+            let (DatabaseId::PARTS, ValueRef::SortedSet(members)) = (key.database, key.value) else {
+                return Ok(());
+            };
+            let Some((set, part)) = parts.remove(key.name) else { return Ok(()) };
+            let mut read = |from: u64| {
+                let page = members.iter_from(from as usize).take(AT_ONCE);
+                Ok(page
+                    .flat_map(|(member, score)| [score.to_string().into_bytes(), member.to_vec()])
+                    .collect())
+            };
+            copy_part(&mut read, target.database(set.database)?, &set.name, part, replaces).map(drop)
+        })?;
+        // A part without members has only the key that opens it. One without that is in a shard that was left
+        // out.
+        let mut lacking = BTreeSet::new();
+        for (set, part) in parts.into_values() {
+            if opened.contains(&set.directory.open_key(part)) {
+                copy_part(
+                    &mut |_| Ok(Vec::new()),
+                    target.database(set.database)?,
+                    &set.name,
+                    part,
+                    replaces,
+                )?;
+            } else {
+                lacking.insert(&set.name);
+            }
+        }
+        for name in lacking {
+            self.note_refused(
+                name,
+                "this moment lacks parts of the set; those stay as they are in the target",
+            );
+        }
+        Ok(())
+    }
+
+    /// How many keys the masters have evicted since their start.
+    fn evicted(&self) -> u64 {
+        let of = |(host, port): &(String, u16)| {
+            let mut stats =
+                NodeClient::connect(host, *port, &self.target.login).ok()?.fields(&["INFO", "stats"]).ok()?;
+            stats.remove("evicted_keys")?.parse::<u64>().ok()
+        };
+        self.target.masters.iter().filter_map(of).sum()
+    }
+
+    fn send_extras(&mut self, extras: &Extras) -> Result<()> {
+        let code = |(name, (_, stored)): (&Vec<u8>, &(_, Vec<u8>))| {
+            Some((String::from_utf8_lossy(name).into_owned(), library_format::decode(stored)?.1))
+        };
+        let libraries = extras
+            .libraries
+            .iter()
+            .map(code)
+            .collect::<Option<BTreeMap<_, _>>>()
+            .context("a newer holdfast has stored a library of functions")?;
+        if libraries.is_empty() && !self.terms.raises_tokens {
+            return Ok(());
+        }
+        self.find_masters();
+        for (host, port) in &self.target.masters {
+            let mut master = NodeClient::connect(host, *port, &self.target.login)?;
+            load_libraries(&mut master, &libraries, self.terms.replaces)
+                .context("functions were not restored")?;
+            if self.terms.raises_tokens {
+                master.call::<()>(&["HF.ARCHIVE", "TOKENS", &extras.token.to_string()])?;
+            }
+        }
+        Ok(())
+    }
+
+    fn report(&self) -> Result<()> {
+        let (come, exist) = match (self.terms.is_dry, self.terms.replaces) {
+            (true, false) => ("are missing now and would come back", "exist and stay"),
+            (true, true) => ("are missing now and would come back", "exist and would be replaced"),
+            (false, false) => ("were missing and have come back", "exist and stay"),
+            (false, true) => ("were missing and have come back", "existed and were replaced"),
+        };
+        let all = self.missing + self.existing + self.expired + self.refused.0;
+        let [all, missing, existing, expired] = [all, self.missing, self.existing, self.expired].map(grouped);
+        print_line(format!(
+            "{all} keys match: {missing} {come}, {existing} {exist}, {expired} have expired since"
+        ));
+        if self.existing > 0 && !self.terms.replaces {
+            print_line(format!(
+                "Keys that exist are not merged with their old values; --replace brings those, and --list-kept FILE names all. Such as: {}",
+                self.examples.join(" ")
+            ));
+        }
+        match &self.refused {
+            (0, _) => Ok(()),
+            (count, first) => bail!("the target does not take {}, such as {first}", counted(*count, "key")),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Puts keys into a new data directory. It is made in a folder within, so an interrupted restore leaves
+//! nothing that a node would take for its data.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use holdfast_ids::DatabaseId;
+use holdfast_server::partitioned_set::Directory;
+use holdfast_storage::data_dir::{DataDir, DataDirError};
+use holdfast_storage::platform::files::sync_directory;
+use holdfast_storage::store::NewDirectory;
+use holdfast_storage::types::{StringRef, ValueRef};
+
+use super::reading::Reading;
+use crate::print::{counted, print_line};
+
+/// Checks that the directory is missing or empty, but for what an interrupted restore has left.
+pub(super) fn check(directory: &Path) -> Result<()> {
+    let mut entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let found = entries
+        .find(|entry| !["lost+found", NewDirectory::UNFINISHED].iter().any(|name| entry.file_name() == *name))
+        .map(|entry| entry.path());
+    ensure!(
+        found.is_none(),
+        "--dir needs a new or empty directory, and nothing is overwritten: there is {}",
+        found.unwrap_or_default().display()
+    );
+    Ok(())
+}
+
+pub(super) fn restore(reading: &Reading, directory: &Path, raises_tokens: bool) -> Result<()> {
+    let unfinished = directory.join(NewDirectory::UNFINISHED);
+    if unfinished.exists() {
+        // This fails while another restore is writing there.
+        if let Err(error @ DataDirError::Locked { .. }) = DataDir::open_offline(&unfinished) {
+            return Err(error.into());
+        }
+        std::fs::remove_dir_all(&unfinished)
+            .with_context(|| format!("cannot delete {}", unfinished.display()))?;
+    }
+    let keys = match write(reading, &unfinished, raises_tokens) {
+        Ok(keys) => keys,
+        Err(error) if !unfinished.exists() || std::fs::remove_dir_all(&unfinished).is_ok() => {
+            return Err(error);
+        }
+        Err(error) => {
+            return Err(error)
+                .with_context(|| format!("delete {} before the next try", unfinished.display()));
+        }
+    };
+    let moved = (|| {
+        for entry in std::fs::read_dir(&unfinished)?.collect::<Result<Vec<_>, _>>()? {
+            std::fs::rename(entry.path(), directory.join(entry.file_name()))?;
+        }
+        std::fs::remove_dir(&unfinished)?;
+        sync_directory(directory)
+    })();
+    moved.with_context(|| format!("cannot move the files out of {}", unfinished.display()))?;
+    print_line(format!(
+        "{} restored. To serve them: holdfast server --dir {} --port 6390",
+        counted(keys, "key"),
+        directory.display()
+    ));
+    Ok(())
+}
+
+fn write(reading: &Reading, root: &Path, raises_tokens: bool) -> Result<u64> {
+    let (mut directory, mut keys, mut sets) = (NewDirectory::create(root)?, 0, BTreeSet::new());
+    let extras = reading.for_each_key(&mut |key| {
+        keys += u64::from(key.database.is_selectable());
+        if let Some(set) = Directory::of_value(Some(key.value)).filter(|_| !reading.is_all()) {
+            sets.insert((key.slot, set.id.set_key(key.slot)));
+            sets.extend((0..set.parts).flat_map(|part| {
+                [set.part_key(part), set.open_key(part)].map(|name| (set.slot(part), name))
+            }));
+        }
+        Ok(directory.add(key.slot, key.database, key.name, key.value, key.expiry_ms)?)
+    })?;
+    if !sets.is_empty() {
+        reading.read(&sets.iter().map(|(slot, _)| *slot).collect(), &mut |key| {
+            let is_part = key.database == DatabaseId::PARTS && sets.contains(&(key.slot, key.name.to_vec()));
+            Ok(if is_part {
+                directory.add(key.slot, key.database, key.name, key.value, key.expiry_ms)
+            } else {
+                Ok(())
+            }?)
+        })?;
+    }
+    for (name, (slot, stored)) in &extras.libraries {
+        directory.add(*slot, DatabaseId::SYSTEM, name, ValueRef::String(StringRef::Bytes(stored)), None)?;
+    }
+    if raises_tokens {
+        directory.raise_tokens(extras.token)?;
+    }
+    directory.finish().map_err(|error| anyhow!(error))?;
+    Ok(keys)
+}

@@ -1,0 +1,134 @@
+//! Which moment of which cluster the operator means, what it promises, and why it cannot be had.
+
+use anyhow::{Result, anyhow, bail, ensure};
+use holdfast_archive::catalog::Catalog;
+use holdfast_archive::names::is_mark_name;
+use holdfast_archive::plan::{Cut, Moment, PlanError, plan};
+use holdfast_archive::stretch::CLOCKS_DIFFER_MS_MAX;
+use holdfast_storage::platform::clock::wall_clock_ms;
+
+use crate::archives::{Archive, short};
+use crate::time::{self, utc};
+
+/// A moment that can be restored.
+pub(super) struct Chosen<'a> {
+    pub catalog: &'a Catalog,
+    pub cuts: Vec<Cut>,
+    /// What the operator should know about it.
+    pub lines: Vec<String>,
+}
+
+/// The moment `until` of the only cluster in the archive that has it.
+pub(super) fn choose<'a>(
+    archive: &'a Archive,
+    until: Option<&str>,
+    before_flush: bool,
+) -> Result<Chosen<'a>> {
+    let at_ms = until
+        .filter(|until| !is_mark_name(until))
+        .map(time::parse)
+        .transpose()
+        .map_err(|why| anyhow!(why))?;
+    let now_ms = wall_clock_ms();
+    if let Some(at_ms) = at_ms.filter(|at_ms| *at_ms > now_ms + CLOCKS_DIFFER_MS_MAX) {
+        bail!(
+            "{} is in the future: it is {} now. Times are UTC, unless they end with a zone such as +01:00",
+            utc(at_ms),
+            utc(now_ms)
+        );
+    }
+    ensure!(at_ms.is_some() || !before_flush, "--before-flush needs a time as --until");
+    let mut tried: Vec<Result<Chosen<'a>>> = Vec::new();
+    for catalog in &archive.catalogs {
+        // A cluster that had not begun yet, or was over, is not meant.
+        let has_time = |at_ms| {
+            catalog.stretches.iter().any(|stretch| {
+                stretch.first_ms().is_some_and(|first_ms| (first_ms..=stretch.last_ms()).contains(&at_ms))
+            })
+        };
+        let moment = match (until, at_ms) {
+            (_, Some(_)) if !catalog.is_continuous() => continue,
+            (_, Some(at_ms)) if archive.catalogs.len() > 1 && !has_time(at_ms) => continue,
+            (_, Some(at_ms)) if before_flush => Moment::BeforeFlush(at_ms),
+            (_, Some(at_ms)) => Moment::Time(at_ms),
+            (Some(name), None) if catalog.marks.iter().any(|mark| mark == name) => {
+                Moment::Mark(catalog.mark(name)?)
+            }
+            (None, None) if catalog.is_continuous() => Moment::Newest,
+            (None, None) if let Some(newest) = catalog.marks.last() => Moment::Mark(catalog.mark(newest)?),
+            _ => continue,
+        };
+        let planned = plan(catalog, &moment).map_err(|error| explain(archive, &error));
+        tried.push(planned.map(|cuts| Chosen { catalog, lines: describe(archive, &moment, &cuts), cuts }));
+    }
+    ensure!(tried.len() < 2, "{}", archive.several());
+    let (url, contents) = (&archive.url, || archive.contents());
+    match (tried.pop(), until, at_ms) {
+        (Some(chosen), ..) => chosen,
+        (None, _, Some(at_ms)) => bail!(
+            "{url} does not have the moment {}. A backup is restored by its name\n\n{}",
+            utc(at_ms),
+            contents()
+        ),
+        (None, Some(name), None) => bail!(
+            "{url} has no mark {name}, and that is no time such as '2026-12-23 14:02:59' or -10m\n\n{}",
+            contents()
+        ),
+        (None, None, None) => bail!("{url} has no complete backup\n\n{}", contents()),
+    }
+}
+
+fn explain(archive: &Archive, error: &PlanError) -> anyhow::Error {
+    let advice = match error {
+        PlanError::Archive(error) => return anyhow!("{}: {error}", archive.url),
+        PlanError::NoFlush => return anyhow!("{error}; `holdfast wal diff` shows when they were"),
+        PlanError::Lacks(shard) => format!(
+            "Choose a moment that it has, or restore the other shards with --without {}",
+            short(*shard)
+        ),
+        PlanError::TwoLogs(one, other) => {
+            format!(
+                "Leave one out: --without {0}/{1} or --without {0}/{2}",
+                one.shard, one.number, other.number
+            )
+        }
+        PlanError::TooEarly => "Choose a later one".to_owned(),
+    };
+    anyhow!("{error}. {advice}. Times are UTC\n\n{}", archive.contents())
+}
+
+fn describe(archive: &Archive, moment: &Moment, cuts: &[Cut]) -> Vec<String> {
+    let times = || cuts.iter().filter(|cut| !cut.is_gone).map(|cut| cut.at_ms);
+    let (first, last) = (utc(times().min().unwrap_or_default()), utc(times().max().unwrap_or_default()));
+    let (what, caveat) = match moment {
+        Moment::Mark(_) => (format!("as of {first}, exactly over all shards"), ""),
+        Moment::Time(_) => (
+            format!("as of {first}"),
+            "Each shard is exact by its master's clock. Between shards the moment is as exact as these clocks agree",
+        ),
+        Moment::BeforeFlush(_) => (
+            format!("as of just before the flush, from {first} to {last}"),
+            "Each flushed shard has all writes up to its own flush",
+        ),
+        Moment::Newest => {
+            (format!("with all that it has, up to {last}"), "Each shard goes as far as its own archive")
+        }
+    };
+    let mut lines = vec![format!("Reading {} {what}", archive.url)];
+    if cuts.len() > 1 && !caveat.is_empty() {
+        let earliest = if matches!(moment, Moment::Newest) {
+            format!(", the earliest to {first}")
+        } else {
+            String::new()
+        };
+        lines.push(format!("{caveat}{earliest}"));
+    }
+    for cut in cuts.iter().filter(|cut| cut.clock_went_back) {
+        lines.push(format!(
+            "warning: a clock of the shard {} went back. Its log is taken up to LSN {}, where this time came first; later writes have earlier times",
+            short(cut.stretch.shard),
+            cut.lsn
+        ));
+    }
+    lines
+}

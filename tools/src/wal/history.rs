@@ -1,0 +1,107 @@
+//! `holdfast wal history`: each change of one key, through all shards that have had its slot.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io::Write;
+
+use anyhow::Result;
+use clap::Args;
+use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_storage::mutation::Mutation;
+use holdfast_storage::writers::{Writer, WriterNumber};
+
+use super::dump::{describe, touches};
+use super::sources::Span;
+use crate::archives::{key_of, short};
+use crate::print::{counted, quoted};
+use crate::time::utc;
+
+/// Arguments of `holdfast wal history`.
+#[derive(Args)]
+pub(super) struct HistoryArguments {
+    /// The key, in any database; '"a\xff"' is read as screens print it
+    #[arg(id = "KEY")]
+    key: OsString,
+    /// Show at most this many changes, the newest ones
+    #[arg(long, default_value_t = 1000)]
+    limit: usize,
+    /// Print long values in full
+    #[arg(long)]
+    full: bool,
+    #[command(flatten)]
+    span: Span,
+}
+
+/// Who has made a change, for a screen.
+pub(super) fn who(writer: Option<&Writer>) -> String {
+    writer.map_or("the node itself, or not known".to_owned(), Writer::to_string)
+}
+
+pub(super) fn history(arguments: &HistoryArguments, out: &mut dyn Write) -> Result<()> {
+    let (key, span) = (&key_of(&arguments.key)[..], &arguments.span);
+    let (slot, mut lines, mut count, mut latest) = (SlotId::of_key(key), BTreeMap::new(), 0, BTreeMap::new());
+    let lacking =
+        span.open()?.read(Lsn::ZERO, span.since, span.until, true, &mut |shard, record, reader| {
+            let changes = reader.read(record)?;
+            if record.header.slot != slot || !span.has(record) {
+                return Ok(());
+            }
+            let what: Vec<String> = match WriterNumber::of(&record.header) {
+                WriterNumber::MOVED_HERE => vec!["its slot has moved here".into()],
+                WriterNumber::MOVED_AWAY => vec!["its slot has moved away".into()],
+                WriterNumber::MOVING => Vec::new(),
+                _ => {
+                    let own = changes.mutations.iter().filter(|(database, mutation)| {
+                        database.is_selectable() && touches(mutation, slot, key)
+                    });
+                    let text = |(database, mutation): &(DatabaseId, Mutation<'_>)| {
+                        let what = if *mutation == Mutation::FlushSlot {
+                            "FLUSHALL or FLUSHDB".to_owned()
+                        } else {
+                            describe(mutation, arguments.full)
+                        };
+                        let place = if *database == DatabaseId::ZERO {
+                            String::new()
+                        } else {
+                            format!(" in database {}", database.0)
+                        };
+                        format!("{what}{place}  by {}", who(changes.writer.as_deref()))
+                    };
+                    own.map(text).collect()
+                }
+            };
+            // Within a shard the log's order counts, also where its clock went back.
+            let order_ms = latest.entry(shard).or_insert(0);
+            *order_ms = record.header.wall_clock_ms.max(*order_ms);
+            for what in what {
+                count += 1;
+                lines.insert(
+                    (*order_ms, count),
+                    format!(
+                        "{}  shard {} LSN {}  {what}",
+                        utc(record.header.wall_clock_ms),
+                        short(shard),
+                        record.lsn
+                    ),
+                );
+                if lines.len() > arguments.limit {
+                    lines.pop_first();
+                }
+            }
+            Ok(())
+        })?;
+    lines.values().try_for_each(|line| writeln!(out, "{line}"))?;
+    let shown = if count > lines.len() as u64 {
+        format!(", of which --limit shows {}", lines.len())
+    } else {
+        String::new()
+    };
+    writeln!(
+        out,
+        "{} for {} {}{shown}; --since looks further back, and `wal diff --pattern` finds keys",
+        counted(count, "line"),
+        quoted(key),
+        span.text()
+    )?;
+    Ok(lacking.iter().try_for_each(|what| writeln!(out, "note: {what}"))?)
+}

@@ -1,0 +1,238 @@
+//! The logs of an archive or of several directories, read one shard after the other.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use clap::Args;
+use holdfast_archive::catalog::Catalog;
+use holdfast_archive::records::Records;
+use holdfast_ids::{Lsn, ShardId};
+use holdfast_storage::log::{RecordView, VisitError, reader};
+use holdfast_storage::writers::{ChangeReader, NOTE_LASTS_MS};
+
+use super::read_log::{self, log_directory};
+use crate::archives::{Archive, ArchiveOptions, short};
+use crate::progress::{WalkProgress, new_bar};
+use crate::time::{self, utc};
+
+/// Which logs are read, and from when to when.
+#[derive(Args)]
+pub(super) struct Span {
+    /// Directories of nodes, one of each shard, or the directory of `holdfast up`. Default: the archive
+    #[arg(value_name = "DIR")]
+    directories: Vec<PathBuf>,
+    /// From this time on: '2026-12-23 14:00' (UTC, or with +01:00), or -10m for ten minutes ago
+    #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "MOMENT", default_value = "-1d")]
+    pub since: u64,
+    /// Before this time; default: now
+    #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "MOMENT")]
+    pub until: Option<u64>,
+    #[command(flatten)]
+    pub options: ArchiveOptions,
+}
+
+/// Some logs.
+pub(super) enum Logs {
+    /// Folders with segments, and whether damage is skipped.
+    Directories(Vec<PathBuf>, bool),
+    Archive(Catalog),
+}
+
+/// Gets each record, with its shard and the reader of that log.
+pub(super) type Visit<'v> = &'v mut dyn FnMut(ShardId, &RecordView<'_>, &mut ChangeReader) -> Result<()>;
+
+fn url_of(place: &Path) -> Option<String> {
+    place.to_str().filter(|text| text.contains("://")).map(str::to_owned)
+}
+
+/// The archive, if this is a URL.
+pub(super) fn archive_at(place: &Path) -> Result<Option<Archive>> {
+    url_of(place)
+        .map(|url| ArchiveOptions { archive: Some(url), ..ArchiveOptions::default() }.open(None))
+        .transpose()
+}
+
+impl Span {
+    /// The archive, if the operator has named it.
+    pub(super) fn url(&self) -> Option<String> {
+        self.directories.iter().find_map(|place| url_of(place)).or(self.options.archive.clone())
+    }
+
+    pub(super) fn open(&self) -> Result<Logs> {
+        ensure!(
+            self.until.is_none_or(|until| self.since < until),
+            "--since {} is not before --until",
+            utc(self.since)
+        );
+        let url = self.url();
+        let is_one = self.directories.len() + usize::from(self.options.archive.is_some()) < 2;
+        ensure!(is_one || url.is_none(), "give directories or one archive, not both");
+        if self.directories.is_empty() || url.is_some() {
+            let options = ArchiveOptions { archive: url, ..self.options.clone() };
+            return options.open(None)?.into_one().map(Logs::Archive);
+        }
+        let mut logs = Vec::new();
+        for directory in &self.directories {
+            let within = std::fs::read_dir(directory).into_iter().flatten().flatten();
+            let nodes: Vec<PathBuf> = within
+                .map(|entry| entry.path().join("wal"))
+                .filter_map(|wal| log_directory(&wal).ok())
+                .collect();
+            ensure!(
+                directory.exists() || !directory.to_string_lossy().contains(':'),
+                "{} is no directory; a node is named with --node",
+                directory.display()
+            );
+            match log_directory(directory) {
+                Err(_) if !nodes.is_empty() => logs.extend(nodes),
+                own => logs.push(own?),
+            }
+        }
+        Ok(Logs::Directories(logs, false))
+    }
+
+    pub(super) fn has(&self, record: &RecordView<'_>) -> bool {
+        (self.since..self.until.unwrap_or(u64::MAX)).contains(&record.header.wall_clock_ms)
+    }
+
+    /// Says what was read, for the end of a report.
+    pub(super) fn text(&self) -> String {
+        format!("from {} to {}", utc(self.since), self.until.map_or("now".to_owned(), utc))
+    }
+}
+
+impl Logs {
+    /// The log of one directory, or an archive.
+    pub(super) fn at(place: &Path, past_damage: bool) -> Result<Self> {
+        match archive_at(place)? {
+            Some(archive) => archive.into_one().map(Self::Archive),
+            None => Ok(Self::Directories(vec![log_directory(place)?], past_damage)),
+        }
+    }
+
+    /// Visits the records from an LSN on, at least those of these times. Returns what the logs lack of these
+    /// times, as far as that is known.
+    pub(super) fn read(
+        &self,
+        from: Lsn,
+        since_ms: u64,
+        until_ms: Option<u64>,
+        shows_bar: bool,
+        visit: Visit<'_>,
+    ) -> Result<Vec<String>> {
+        match self {
+            Self::Directories(directories, past_damage) => {
+                read_directories(directories, from, *past_damage, since_ms, shows_bar, visit)
+            }
+            Self::Archive(catalog) => read_archive(catalog, from, since_ms, until_ms, shows_bar, visit),
+        }
+    }
+}
+
+fn read_directories(
+    directories: &[PathBuf],
+    from: Lsn,
+    past_damage: bool,
+    since_ms: u64,
+    shows_bar: bool,
+    visit: Visit<'_>,
+) -> Result<Vec<String>> {
+    // Damage is reported by the reading itself, with what it means.
+    let mut opened: Vec<_> =
+        directories.iter().map(|directory| (reader::open_segments(directory).ok(), directory)).collect();
+    opened.sort_by_key(|(found, _)| {
+        found.as_ref().and_then(|found| found.segments.first()).map(|first| first.header.first_lsn)
+    });
+    let (mut shards, mut lacking) = (BTreeMap::<ShardId, (Option<Lsn>, ChangeReader)>::new(), Vec::new());
+    for (found, directory) in opened {
+        let shard = found
+            .as_ref()
+            .and_then(|found| found.segments.first())
+            .map(|first| first.header.shard)
+            .unwrap_or_default();
+        let mut progress = found.filter(|_| shows_bar).map(|found| WalkProgress::through(&found));
+        let (end, changes) = shards.entry(shard).or_default();
+        let mut each = |record: &RecordView<'_>| -> Result<(), VisitError> {
+            progress.iter_mut().for_each(|progress| progress.reached(record.lsn));
+            if end.is_none() && record.lsn > from && record.header.wall_clock_ms > since_ms {
+                lacking.push(format!(
+                    "the log of the shard {} begins at {}",
+                    short(shard),
+                    utc(record.header.wall_clock_ms)
+                ));
+            }
+            // The members of a shard have the same records.
+            if end.is_some_and(|end| record.lsn < end) {
+                return Ok(());
+            }
+            *end = Some(record.end());
+            visit(shard, record, changes).map_err(|error| match error.downcast::<std::io::Error>() {
+                Ok(error) => error.into(),
+                Err(error) => error.into(),
+            })
+        };
+        read_log::read(directory, from, past_damage, &mut each)?;
+    }
+    Ok(lacking)
+}
+
+fn read_archive(
+    catalog: &Catalog,
+    from: Lsn,
+    since_ms: u64,
+    until_ms: Option<u64>,
+    shows_bar: bool,
+    visit: Visit<'_>,
+) -> Result<Vec<String>> {
+    let (mut wanted, mut lacking) = (Vec::new(), Vec::new());
+    for (shard, gone_ms) in catalog.shards() {
+        let mut known_ms = since_ms;
+        for stretch in catalog.of_shard(shard).filter(|stretch| stretch.last_ms() >= since_ms) {
+            let begins_ms = if stretch.first() == Lsn::ZERO { 0 } else { stretch.id.number };
+            let first_ms = stretch.first_ms().unwrap_or(begins_ms).max(begins_ms);
+            if begins_ms > 0 && first_ms > known_ms && until_ms.is_none_or(|until_ms| known_ms < until_ms) {
+                lacking.push(format!(
+                    "the archive lacks log of the shard {} from {} to {}",
+                    short(shard),
+                    utc(known_ms),
+                    utc(first_ms)
+                ));
+            }
+            known_ms = known_ms.max(stretch.last_ms());
+            let first = stretch.pieces.iter().find(|piece| {
+                piece.name.newest_ms.saturating_add(NOTE_LASTS_MS) >= since_ms && piece.end > from
+            });
+            let is_last = |piece: &&holdfast_archive::stretch::Piece| {
+                until_ms.is_some_and(|until_ms| piece.name.newest_ms > until_ms)
+            };
+            let end = stretch.pieces.iter().find(is_last).map_or(stretch.end(), |piece| piece.end);
+            wanted.extend(
+                first
+                    .map(|first| stretch.between(first.first, end))
+                    .transpose()?
+                    .map(|pieces| (stretch.id, pieces)),
+            );
+        }
+        if gone_ms.is_none() && catalog.of_shard(shard).next().is_none() {
+            lacking.push(format!("the archive has nothing of the shard {}", short(shard)));
+        }
+    }
+    let bytes = wanted.iter().flat_map(|(_, pieces)| pieces).map(|piece| piece.end.since(piece.first)).sum();
+    let bar = if shows_bar { new_bar(bytes) } else { indicatif::ProgressBar::hidden() };
+    for (stretch, pieces) in wanted {
+        let (mut records, mut changes, mut unreported) =
+            (Records::new(&catalog.objects, stretch, &pieces), ChangeReader::default(), 0);
+        while let Some(record) = records.take()? {
+            unreported += record.bytes.len() as u64;
+            if unreported >= 1 << 20 {
+                bar.inc(std::mem::take(&mut unreported));
+            }
+            if record.lsn >= from {
+                visit(stretch.shard, &record, &mut changes)?;
+            }
+        }
+    }
+    bar.finish_and_clear();
+    Ok(lacking)
+}
