@@ -72,9 +72,11 @@ const EFFECTS: [(&str, &str); 26] = [
 ];
 
 /// What the simulation itself counts, besides faults and effects.
-pub const CHECKS: [&str; 13] = [
+pub const CHECKS: [&str; 15] = [
     "digests-compared",
     "full-replays",
+    "moments-restored",
+    "archive-deleted",
     "starts-from-images",
     "masters-periods",
     "sectors-lost",

@@ -179,7 +179,6 @@ impl Simulation {
         if may_lose || matches!(scene, Scene::ArchivedMoves | Scene::ArchivedFailover) {
             self.archive = Some(Archive::begin(may_lose));
         }
-        self.nodes.iter().filter(|_| may_lose).for_each(|node| node.add_option("write-ack", "local"));
         self.begin();
         if self.archive.is_some() {
             let master = self
@@ -246,11 +245,17 @@ impl Simulation {
             Scene::IsolatedMaster
             | Scene::PatientClients
             | Scene::IsolatedApplications
-            | Scene::ArchivedFailover
-            | Scene::ArchivedLoss => {
+            | Scene::ArchivedFailover => {
                 self.set_isolated_from_nodes(master, true);
                 self.run_for(Duration::from_millis(6000));
                 self.set_isolated_from_nodes(master, false);
+            }
+            Scene::ArchivedLoss => {
+                self.ask(master, "CONFIG SET write-ack local")?;
+                self.set_isolated_from_nodes(master, true);
+                self.run_for(Duration::from_millis(6000));
+                self.set_isolated_from_nodes(master, false);
+                self.ask(master, "CONFIG SET write-ack in-sync")?;
             }
             Scene::LoneMaster => {
                 // Syncs are so slow that what is written is ahead of what is durable.

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_ids::DatabaseId;
 use holdfast_server::library_format;
+use holdfast_server::partitioned::place::score_to_bytes;
 use holdfast_server::partitioned_set::Directory;
 use holdfast_storage::platform::clock::wall_clock_ms;
 use holdfast_storage::redis_payload;
@@ -306,7 +307,7 @@ impl Sender {
             let mut read = |from: u64| {
                 let page = members.iter_from(from as usize).take(AT_ONCE);
                 Ok(page
-                    .flat_map(|(member, score)| [score.to_string().into_bytes(), member.to_vec()])
+                    .flat_map(|(member, score)| [score_to_bytes(score).to_vec(), member.to_vec()])
                     .collect())
             };
             copy_part(&mut read, target.database(set.database)?, &set.name, part, replaces).map(drop)
