@@ -431,7 +431,7 @@ fn a_backup_of_a_running_cluster_is_one_moment_and_has_all_kinds_of_data() {
         &["--maxmemory-policy", "allkeys-lru"],
     );
     let used: u64 = info(cache.port, "used_memory").unwrap().unwrap().parse().unwrap();
-    assert!(cache.client().call(&["CONFIG", "SET", "maxmemory", &(used + 300_000).to_string()]).is_ok());
+    assert!(cache.client().call(&["CONFIG", "SET", "maxmemory", &(used + 20_000).to_string()]).is_ok());
     let evicting = failed(&storage.holdfast(&[
         "restore",
         "--archive",

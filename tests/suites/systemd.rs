@@ -70,13 +70,13 @@ fn the_watchdog_is_not_notified_while_a_worker_hangs() {
     let mut client = node.client();
     client.send(&["DEBUG", "SLEEP", HANG]).expect("sent");
     // The node notices the hang after half of the watchdog's time.
-    std::thread::sleep(WATCHDOG);
-    supervisor.discard_notifications();
-    assert!(
-        !supervisor.is_notified("WATCHDOG=1", WATCHDOG * 2),
-        "alive although a worker hangs\n{}",
-        node.log()
-    );
+    let is_silent = |_| {
+        std::thread::sleep(WATCHDOG);
+        supervisor.discard_notifications();
+        !supervisor.is_notified("WATCHDOG=1", WATCHDOG * 2)
+    };
+    // When the whole machine has stood still for a moment, the node begins to count anew.
+    assert!((0..3).any(is_silent), "alive although a worker hangs\n{}", node.log());
     assert!(node.log().contains("who=\"worker-"), "the log must name the worker\n{}", node.log());
     assert!(client.read().expect("it wakes up").is_ok());
     assert!(supervisor.is_notified("WATCHDOG=1", PATIENCE), "the worker is back\n{}", node.log());

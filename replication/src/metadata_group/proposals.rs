@@ -46,6 +46,13 @@ pub async fn propose(run: &Run, change: Change) -> Result<Outcome, ProposalError
                 return outcome.into_result().map_err(ProposalError::Refused);
             }
             Attempt::Stopped(why) => return Err(ProposalError::Stopped(why)),
+            // `redis-cli --cluster del-node` sends it to every node, while the leader that it removes steps
+            // down. A second one changes nothing.
+            Attempt::Unknown(_)
+                if matches!(change.0, Change::ForgetNode { .. }) && platform::now_ms() < give_up_ms =>
+            {
+                platform::sleep_ms(PAUSE_MS).await;
+            }
             Attempt::Unknown(why) => return Err(ProposalError::OutcomeUnknown(why)),
             Attempt::Again | Attempt::Unreached if platform::now_ms() >= give_up_ms => {
                 return Err(ProposalError::NoLeader);

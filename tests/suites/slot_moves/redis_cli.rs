@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use holdfast_tests::client::{Client, Reply};
-use holdfast_tests::cluster::{ClusterUnderTest, redis_cli, slot_of, text_of};
+use holdfast_tests::cluster::{ClusterUnderTest, PATIENCE, redis_cli, slot_of, text_of};
 use holdfast_tests::mixed_keys::{assert_all_there, connect, write};
 use holdfast_tests::process::Node;
 use holdfast_tests::router::Router;
@@ -48,9 +48,17 @@ fn redis_cli_reshards_rebalances_and_checks_as_its_documentation_shows() {
         "--cluster-yes",
     ]);
     assert!(count(from) < before, "no slot has moved");
-    run(&["--cluster", "check", &address]);
+    // Replicas show the old owner of the last slots for a moment (decision 0016).
+    let check = || {
+        cluster.wait_until("all nodes to agree", PATIENCE, || {
+            Some(text_of(&redis_cli(&["--cluster", "check", &address])))
+                .filter(|text| text.contains("don't agree"))
+        });
+        run(&["--cluster", "check", &address])
+    };
+    check();
     run(&["--cluster", "rebalance", &address, "--cluster-threshold", "1"]);
-    let text = run(&["--cluster", "check", &address]);
+    let text = check();
     assert!(text.contains("All 16384 slots covered"), "{text}");
     // This client asks for the slots' masters only when it connects, so connect again.
     assert_all_there(&mut connect(&cluster.addresses()), "resharded", 0..3000);

@@ -64,8 +64,13 @@ pub(super) fn find(
     let stretches = stretch::of_listing(&objects.list(&format!("{cluster}/{shard}"), "")?);
     for stretch in stretches.iter().rev() {
         if let Some(archived) = parting_point(log, objects, stretch)? {
-            tracing::info!(lsn = archived.0, "this master continues the archive");
-            return continued(objects, stretch, archived);
+            let start = continued(objects, stretch, archived)?;
+            tracing::info!(
+                lsn = archived.0,
+                restorable_from_ms = start.restorable_from_ms,
+                "this master continues the archive"
+            );
+            return Ok(start);
         }
     }
     let number =
