@@ -156,8 +156,11 @@ fn now_ms() -> u64 {
 
 /// A time that is after all that was written, and before all that will be.
 fn moment() -> String {
+    // A worker that is interrupted while it reads the clock is off for a moment.
+    let pause = || std::thread::sleep(Duration::from_millis(30));
+    pause();
     let at_ms = now_ms();
-    std::thread::sleep(Duration::from_millis(2));
+    pause();
     at_ms.to_string()
 }
 
@@ -235,6 +238,7 @@ fn a_flushall_is_undone_after_a_failover_an_outage_and_moves() {
     let in_outage = moment();
     cluster.wait_until_whole();
     let (master, replica) = cluster.shards(0)[1];
+    cluster.wait_caught_up(master, replica);
     cluster.kill9(master);
     cluster.wait_until_promoted(replica);
     writers.wait_for_more(200);
@@ -323,7 +327,8 @@ fn a_flushall_is_undone_after_a_failover_an_outage_and_moves() {
             "8mb",
         ]));
         assert_all_there(&mut connect(&new.addresses()), "kept", 0..3000);
-        // Each writer sends a number when the one before is acknowledged, and all clocks are one here.
+        // Each writer sends a number when the one before is acknowledged. Only the last ones may
+        // depend on the clocks.
         for writer in ["w:0:", "w:1:"] {
             let sets = numbered(&new).into_iter().filter(|(key, _)| key.starts_with(writer));
             let numbers: BTreeSet<i64> = sets.flat_map(|(_, numbers)| numbers).collect();
