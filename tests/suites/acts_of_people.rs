@@ -82,6 +82,14 @@ impl Scenario {
         writers.wait_for_more(1);
         println!("with new addresses for all machines, writes again after {:?}", started.elapsed());
         writers.stop();
+        // That write has shown only that one shard serves.
+        let mut reader = router();
+        holdfast_tests::cluster::wait_for("all shards to serve", std::time::Duration::from_secs(30), || {
+            (0..100).find_map(|number| match reader.call(&["EXISTS", &format!("any {number}")]) {
+                Ok(reply) if !reply.is_error_code("CLUSTERDOWN") => None,
+                other => Some(format!("{other:?}")),
+            })
+        });
         for (what, written) in &self.written {
             assert_eq!(
                 written.lost_seen_by(router()),

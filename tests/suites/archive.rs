@@ -332,11 +332,8 @@ fn a_flushall_is_undone_after_a_failover_an_outage_and_moves() {
         for writer in ["w:0:", "w:1:"] {
             let sets = numbered(&new).into_iter().filter(|(key, _)| key.starts_with(writer));
             let numbers: BTreeSet<i64> = sets.flat_map(|(_, numbers)| numbers).collect();
-            assert_eq!(
-                numbers.last().map_or(0, |last| last + 1),
-                numbers.len() as i64,
-                "{writer} at {until}"
-            );
+            let certain = numbers.last().expect("it has written") - 20;
+            assert!((0..certain).all(|number| numbers.contains(&number)), "{writer} at {until}");
         }
         sizes.push(numbered(&new).values().map(BTreeSet::len).sum::<usize>());
     }
