@@ -305,7 +305,7 @@ fn a_flushall_is_undone_after_a_failover_an_outage_and_moves() {
     // A node that is removed leaves no second cluster in the archive.
     let removed =
         cluster.shards(replica).into_iter().map(|(_, one)| one).find(|one| *one != replica).unwrap();
-    succeeded(&redis_cli(&["--cluster", "del-node", node, &cluster.id(removed)]));
+    assert!(cluster.ask(replica, &["CLUSTER", "FORGET", &cluster.id(removed)]).is_ok());
     std::thread::sleep(Duration::from_millis(1500));
     succeeded(&storage.holdfast(&["restore", "--verify", "--archive", &url]));
 
