@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use arc_swap::{ArcSwap, Cache};
 use holdfast_cluster::asks::{Ask, Failover};
 use holdfast_cluster::change::{Change, Outcome, Refusal};
+use holdfast_cluster::events::Event;
 use holdfast_cluster::interface::Settings;
 use holdfast_cluster::join::Target;
 use holdfast_cluster::shard_register::Pending;
@@ -90,6 +91,16 @@ impl Handle {
     /// Notifies when a slot is served by another node or by none, and when this node's role changes.
     pub fn role_changes(&self) -> watch::Receiver<()> {
         self.status.role_changes()
+    }
+
+    /// What has happened in the cluster lately, with the times (wall clock, ms), newest first.
+    pub fn events(&self) -> Vec<(u64, Event)> {
+        self.status.events()
+    }
+
+    /// Whether a thread of this node hangs, as [`Self::set_hangs`] has said.
+    pub fn hangs(&self) -> bool {
+        self.status.hangs()
     }
 
     /// Whether this node's lease lets it serve as master at this moment. If so, no other node can have

@@ -156,6 +156,7 @@ fn sample(node: &Node, elapsed_ms: u64) {
     node.note_sample(client_memory::of_all(&node.clients));
     stats.sample_over_memory(node.is_over_memory(&node.config.snapshot()), elapsed_ms);
     rates.commands.sample(stats.commands.get(), elapsed_ms);
+    stats.sample_durations(elapsed_ms);
     rates.input.sample(stats.input_bytes.get(), elapsed_ms);
     rates.output.sample(stats.output_bytes.get(), elapsed_ms);
     if let Some(peers) = node.peers() {

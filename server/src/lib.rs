@@ -25,6 +25,10 @@ pub mod file_limit;
 mod huge_pages;
 /// Passwords: where requests and options contain them, and how they are hidden.
 pub mod secrets;
+/// Prints and parses times.
+pub mod time;
+/// Judges what the nodes of a cluster report: are we safe?
+pub mod health;
 
 /// The node's own log.
 pub mod logging;
@@ -138,6 +142,8 @@ pub mod housekeeping;
 pub mod graceful_stop;
 /// Notifies systemd.
 pub mod systemd;
+/// `metrics-port`: metrics, health checks and the page.
+mod watching;
 /// Starts and stops the node.
 pub mod start;
 /// A node inside a test.

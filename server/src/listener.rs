@@ -20,6 +20,7 @@ use crate::worker::{Accepted, ConnectedClient};
 /// When an address cannot be bound. An address that begins with `-` is optional, as in Redis: if the machine
 /// does not have it, it is skipped with a log line.
 pub fn bind(addresses: &[String], port: u16, backlog: i32, option: &str) -> Result<Vec<Bound>, String> {
+    let addresses_from = if option == "metrics-port" { "metrics-bind" } else { "bind" };
     let mut listeners = Vec::new();
     for address in addresses {
         let (optional, host) = match address.strip_prefix('-') {
@@ -37,12 +38,14 @@ pub fn bind(addresses: &[String], port: u16, backlog: i32, option: &str) -> Resu
                 tracing::info!(host, port, %error, "an optional bind address is not available")
             }
             Err(error) => {
-                return Err(format!("cannot listen on {host}:{port} (options bind, {option}): {error}"));
+                return Err(format!(
+                    "cannot listen on {host}:{port} (options {addresses_from}, {option}): {error}"
+                ));
             }
         }
     }
     if listeners.is_empty() {
-        return Err(format!("no address to listen on for port {port}: check the option bind"));
+        return Err(format!("no address to listen on for port {port}: check the option {addresses_from}"));
     }
     Ok(listeners)
 }

@@ -23,6 +23,7 @@ use crate::shutdown::ShutdownRequest;
 use crate::systemd::Watchdog;
 use crate::tls::Tls;
 use crate::users::Users;
+use crate::watching::{self, Watched};
 use crate::worker::Accepted;
 use crate::{
     archiving, bus_address, bus_settings, file_limit, graceful_stop, housekeeping, huge_pages, listener,
@@ -91,6 +92,8 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     if files::exists(&Path::new(&snapshot.dir).join(NewDirectory::UNFINISHED)).unwrap_or(false) {
         return Err(format!("holdfast restore has not finished {}: run it again", snapshot.dir));
     }
+    // Before the data are loaded, so that a long start is not taken for a dead process.
+    let watched = watch(&snapshot)?;
     let (store, restart) =
         open_store(&snapshot).map_err(|error| refusal_text(Path::new(&snapshot.dir), &error))?;
     if let Some(why) = &restart.recovery.torn {
@@ -112,13 +115,26 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
         "data loaded"
     );
     let pidfile = write_pidfile(&snapshot)?;
-    let result = serve(store, config, users, &snapshot);
+    let result = serve(store, config, users, &snapshot, &watched);
     if let Some(path) = pidfile
         && let Err(error) = std::fs::remove_file(&path)
     {
         tracing::warn!(%error, path, "the pidfile could not be removed");
     }
     result
+}
+
+/// Serves `metrics-port`, if there is one, on a thread of its own: no client waits for it.
+fn watch(config: &Config) -> Result<Arc<Watched>, String> {
+    let watched = Arc::new(Watched::default());
+    if config.metrics_port != 0 {
+        let (port, shown) = (config.metrics_port, watched.clone());
+        let listeners = listener::bind(&config.metrics_bind, port, BUS_BACKLOG, "metrics-port")?;
+        threads::spawn("metrics", move || block_on(watching::serve(listeners, shown)))
+            .map_err(|error| format!("cannot start the thread of metrics-port: {error}"))?;
+        tracing::info!(port, "metrics and the page are served");
+    }
+    Ok(watched)
 }
 
 /// The message for data that cannot be served: the reason, and what to do if no other node can help.
@@ -208,6 +224,7 @@ fn serve(
     config: SharedConfig,
     users: Arc<Users>,
     snapshot: &Config,
+    shown: &Watched,
 ) -> Result<(), String> {
     let workers = worker_count(snapshot);
     let tls = Tls::of(snapshot)?;
@@ -272,12 +289,14 @@ fn serve(
         tokio::spawn(housekeeping::take_checkpoints(node.clone(), checkpoints));
         tokio::spawn(housekeeping::scrub(node.clone()));
         tokio::spawn(archiving::look_after(node.clone()));
+        shown.begin(node.clone());
         let ready = tokio::spawn(systemd::notify_when_ready(node.clone()));
         let request = tokio::select! {
             request = node.shutdown.requested() => request,
             () = terminated() => ShutdownRequest { checkpoint: true, hand_over: true },
         };
         ready.abort();
+        shown.note_stop();
         systemd::notify_stopping();
         let stopped = stop(&node, request).await;
         if let Some(peers) = node.peers() {

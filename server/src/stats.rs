@@ -75,6 +75,21 @@ pub struct Rates {
     pub stream_input: Rate,
     /// Bytes to replicas.
     pub stream_output: Rate,
+    /// Commands, by how long they took.
+    timed: [Rate; DurationBucket::COUNT],
+}
+
+impl Rates {
+    /// The time that 99 % of the commands between the last two samples did not exceed; `None` without any.
+    pub fn p99(&self) -> Option<DurationBucket> {
+        let all: u64 = self.timed.iter().map(Rate::per_second).sum();
+        let mut left = all - all / 100;
+        let is_reached = |rate: &Rate| {
+            left = left.saturating_sub(rate.per_second());
+            all > 0 && left == 0
+        };
+        self.timed.iter().position(is_reached).map(|level| DurationBucket(level as u8))
+    }
 }
 
 /// How long a command took, in the steps of LATENCY HISTOGRAM: up to 1, 2, 4 … microseconds. The last step is
@@ -132,16 +147,20 @@ impl CommandStats {
         self.by_scripts.get() + self.timed.iter().map(Counter::get).sum::<u64>()
     }
 
+    /// All steps, shortest time first, each with its own executions.
+    pub fn steps(&self) -> impl Iterator<Item = (DurationBucket, u64)> {
+        self.timed.iter().zip(0..).map(|(count, level)| (DurationBucket(level), count.get()))
+    }
+
     /// A cumulative histogram, shortest time first: how many executions took at most so long. Steps without
     /// an execution of their own are left out.
     pub fn histogram(&self) -> Vec<(DurationBucket, u64)> {
-        let counts = self.timed.iter().zip(0..).map(|(count, level)| (DurationBucket(level), count.get()));
         let mut sum = 0;
         let mut cumulated = |(duration, count)| {
             sum += count;
             (duration, sum)
         };
-        counts.filter(|(_, count)| *count > 0).map(&mut cumulated).collect()
+        self.steps().filter(|(_, count)| *count > 0).map(&mut cumulated).collect()
     }
 
     /// The time that this percentage of the executions did not exceed.
@@ -252,6 +271,15 @@ impl Stats {
         }
     }
 
+    /// Takes the numbers of commands by duration, `elapsed_ms` after the sample before.
+    pub fn sample_durations(&self, elapsed_ms: u64) {
+        let mut totals = [0; DurationBucket::COUNT];
+        for command in &self.per_command.0 {
+            totals.iter_mut().zip(&command.timed).for_each(|(total, count)| *total += count.get());
+        }
+        self.rates.timed.iter().zip(totals).for_each(|(rate, total)| rate.sample(total, elapsed_ms));
+    }
+
     /// Counts the time since the last sample as above `maxmemory`, or as below it.
     pub fn sample_over_memory(&self, is_over: bool, elapsed_ms: u64) {
         if is_over {
@@ -331,6 +359,19 @@ fn code_of(text: &str) -> &str {
 mod tests {
     use super::*;
     use crate::command_table::CommandId;
+
+    #[test]
+    fn the_present_percentile_forgets_earlier_commands() {
+        let (stats, [quick, slow]) = (Stats::default(), [2_000, 2_000_000].map(DurationBucket::of));
+        let after = |quick_calls, slow_calls| {
+            let mut rows = RowNumber::all();
+            stats.command(rows.next().unwrap()).add_timed(quick, quick_calls);
+            stats.command(rows.next().unwrap()).add_timed(slow, slow_calls);
+            stats.sample_durations(1000);
+            stats.rates.p99()
+        };
+        assert_eq!([after(980, 20), after(99, 1), after(0, 0)], [Some(slow), Some(quick), None]);
+    }
 
     #[test]
     fn durations_are_in_the_same_buckets_as_in_redis() {

@@ -56,7 +56,7 @@ pub async fn notify_when_ready(node: Arc<Node>) {
 
 /// What this node waits for before it serves its part of the cluster; `None`: it serves. Its ports are open
 /// and its data are loaded by now.
-fn why_not_serving(node: &Node) -> Option<&'static str> {
+pub fn why_not_serving(node: &Node) -> Option<&'static str> {
     let cluster = node.cluster.as_ref()?;
     let state = RoleState {
         is_open: node.store.slots().are_open_to_commands(),

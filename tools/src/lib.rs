@@ -11,8 +11,6 @@ pub mod nodes;
 pub mod print;
 /// A progress bar for reading a log.
 pub mod progress;
-/// Prints and parses times.
-pub mod time;
 /// Finds a cluster's archive, and has its masters bring it up to date.
 pub mod archives;
 /// `holdfast wal`: the offline log tool.
@@ -35,12 +33,15 @@ pub mod feed;
 pub mod cluster;
 /// `holdfast salvage`: repairs a damaged log, or lets its node go on without the lost part.
 pub mod salvage;
+/// Manual pages and completions, for packages.
+mod manuals;
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
+pub use holdfast_server::time;
 
 /// A Redis Cluster whose acknowledged writes survive.
 #[derive(Parser)]
@@ -70,11 +71,13 @@ enum Verb {
     Feed(feed::FeedArguments),
     /// Find out what was changed, when and by whom: reads the archive or a node's log, without changing it
     Wal(wal::WalArguments),
-    /// Move slots between the masters of a running cluster, or recover a cluster that has lost a majority for
-    /// good
+    /// Create a cluster, add nodes, move slots between its masters, or recover it when a majority is lost
     Cluster(cluster::ClusterArguments),
     /// Let a stopped node whose log is damaged start again; first shows what would be lost
     Salvage(salvage::SalvageArguments),
+    /// Write manual pages and completions into a folder
+    #[command(hide = true)]
+    WriteManuals { folder: PathBuf },
     /// Run one node: server [CONFIG] [--OPTION VALUE …]
     #[command(disable_help_flag = true)]
     Server {
@@ -93,6 +96,7 @@ pub fn main() -> ExitCode {
     }
     let done = match Arguments::parse().verb {
         Verb::Server { arguments } => return holdfast_server::main(arguments),
+        Verb::WriteManuals { folder } => manuals::write(Arguments::command(), &folder),
         Verb::Up(arguments) => up::up(&arguments),
         Verb::Down(arguments) => up::down(&arguments),
         Verb::Status(arguments) => match status::status(&arguments) {

@@ -3,6 +3,8 @@
 use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};
 
+pub use holdfast_server::health::report::human_bytes;
+
 /// Prints a line. An error is ignored: when the reader has closed the pipe (`| head`), the work goes on.
 pub fn print_line(line: impl std::fmt::Display) {
     writeln!(std::io::stdout(), "{line}").ok();
@@ -116,18 +118,6 @@ pub fn quoted(bytes: &[u8]) -> String {
     }
     text.push('"');
     text
-}
-
-/// A number of bytes in a readable unit: 1.5 KiB, 3.2 MiB.
-pub fn human_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", UNITS[unit]) }
 }
 
 #[cfg(test)]

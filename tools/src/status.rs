@@ -1,31 +1,26 @@
 //! `holdfast status`: answers an operator's two questions. Are we safe now, and how far from trouble? All
-//! nodes are asked at once, so that a node that hangs costs no more than a second. Modules in layer order,
-//! lowest first.
-
-/// What is known of a node and of its shard, and what is wrong.
-mod report;
-/// Which master a replica should have, so that the copies of a shard are on different machines.
-mod placement;
-/// Are we safe now, and how far from trouble?
-mod safety;
-/// Asks the nodes, and finds out the state of each.
-mod health;
+//! nodes are asked at once, so that a node that hangs costs no more than a second.
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Args;
+use holdfast_ids::Cause;
+use holdfast_server::health::node_line::Fields;
+use holdfast_server::health::report::{Figures, Node};
+use holdfast_server::health::state::{self, Answer, ClusterState, NoAnswer};
+use holdfast_server::health::{safety, summary};
 
 use crate::login::Login;
+use crate::nodes::{NodeClient, NodeLine};
 use crate::print::{Colour, Painter, human_bytes, print_line, table};
-pub(crate) use health::ClusterState;
-pub(crate) use placement::master_for;
-use report::{Figures, Node};
 
 /// At most this many problems are shown; `--json` has all.
 const PROBLEMS_SHOWN: usize = 10;
+/// How long a node may take to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Arguments of `holdfast status`.
 #[derive(Args)]
@@ -69,8 +64,57 @@ pub fn status(arguments: &StatusArguments) -> Result<ExitCode> {
     }
 }
 
+/// Asks the node at this address for the cluster's nodes, then asks all of them at once.
+///
+/// # Errors
+/// When that node does not answer.
+pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> {
+    let mut entry = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, login)?;
+    // A user without the right to ask this would find all nodes dead.
+    if !entry.is_in_cluster_mode()? {
+        return Ok(ClusterState::of_lone_node(host, port, entry.fields(&["INFO", "everything"])?));
+    }
+    let info = entry.fields(&["CLUSTER", "INFO"])?;
+    let is_copy = info.get("cluster_down_reason").is_some_and(|reason| reason == Cause::CopyOfNode.name());
+    ensure!(
+        !is_copy,
+        "{host}:{port} runs on a copy of a node's directory, and takes part in nothing: ask another node"
+    );
+    let lines = entry.cluster_nodes()?;
+    let answers: Vec<Answer> = std::thread::scope(|scope| {
+        let asked: Vec<_> = lines.iter().map(|line| scope.spawn(|| ask_node(line, login))).collect();
+        let answers = asked.into_iter().map(|asked| asked.join());
+        answers.map(|answer| answer.unwrap_or(Err(NoAnswer::Silent))).collect()
+    });
+    Ok(ClusterState::of(&info, lines, answers))
+}
+
+fn ask_node(line: &NodeLine, login: &Login) -> Answer {
+    fields_of(line, login).unwrap_or_else(|error| {
+        let text = format!("{error:#}");
+        let is_refused = ["NOAUTH", "WRONGPASS"].into_iter().any(|code| text.contains(code));
+        Err(if is_refused { NoAnswer::OtherPassword } else { NoAnswer::Silent })
+    })
+}
+
+fn fields_of(line: &NodeLine, login: &Login) -> Result<Answer> {
+    let deadline = Instant::now() + ANSWER_TIMEOUT;
+    let mut client = NodeClient::connect_within(ANSWER_TIMEOUT, &line.host, line.port, login)?;
+    // A node whose disk was lost starts empty at its old address.
+    if client.call::<String>(&["CLUSTER", "MYID"])? != line.id {
+        return Ok(Err(NoAnswer::AnotherNode));
+    }
+    let mut all = Fields::new();
+    for words in [["INFO", "everything"], ["CLUSTER", "INFO"]] {
+        let left = deadline.saturating_duration_since(Instant::now());
+        client.set_answer_timeout(left.max(Duration::from_millis(1)))?;
+        all.extend(client.fields(&words)?);
+    }
+    Ok(Ok(all))
+}
+
 fn show(arguments: &StatusArguments) -> Result<ExitCode> {
-    let cluster = ClusterState::ask(&arguments.host, arguments.port, &arguments.login)?;
+    let cluster = ask(&arguments.host, arguments.port, &arguments.login)?;
     if arguments.json {
         print_line(serde_json::to_string(&cluster)?);
     } else {
@@ -80,7 +124,9 @@ fn show(arguments: &StatusArguments) -> Result<ExitCode> {
 }
 
 fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
-    let mut text = headline(cluster, painter) + "\n";
+    let (word, headline) = summary::headline(cluster);
+    let colour = if cluster.is_well { Colour::Green } else { Colour::Red };
+    let mut text = format!("{} {headline}\n", painter.paint(&format!("{word:8}"), colour));
     for problem in cluster.problems.iter().take(PROBLEMS_SHOWN) {
         let node = problem.node.as_ref().map(|node| format!("{node}: ")).unwrap_or_default();
         text += &format!("\n{node}{}\n", painter.paint(&problem.what, Colour::Red));
@@ -91,22 +137,28 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
         0 => text += "\n",
         more => text += &format!("\n… and {more} more: holdfast status --json\n\n"),
     }
-    text += &format!("copies   {}\n", copies(cluster));
+    text += &format!("copies   {}\n", summary::copies(cluster));
     text.extend(memory(&cluster.nodes).map(|memory| format!("memory   {memory}\n")));
     text.extend(disk(&cluster.nodes).map(|disk| format!("disk     {disk}\n")));
-    text.extend(archive(&cluster.nodes).map(|archive| format!("archive  {archive}\n")));
+    text.extend(summary::archive(&cluster.nodes).map(|archive| format!("archive  {archive}\n")));
     let certificates = figures(&cluster.nodes).filter_map(|(_, figures)| figures.certificate_ends_at);
     text.extend(
         certificates.min().map(|end| format!("tls      certificates last until {}\n", safety::date(end))),
     );
-    text += &format!(
-        "voters   {} in {} {}, led by {}{}\n",
-        cluster.voters.len(),
-        cluster.voter_zones,
-        if cluster.voter_zones == "1" { "zone" } else { "zones" },
-        cluster.metadata_leader.as_deref().unwrap_or("no node"),
-        if wide { format!("; epoch {}: {}", cluster.epoch, cluster.voters.join(" ")) } else { String::new() },
-    );
+    if !cluster.voter_zones.is_empty() {
+        text += &format!(
+            "voters   {} in {} {}, led by {}{}\n",
+            cluster.voters.len(),
+            cluster.voter_zones,
+            if cluster.voter_zones == "1" { "zone" } else { "zones" },
+            cluster.metadata_leader.as_deref().unwrap_or("no node"),
+            if wide {
+                format!("; epoch {}: {}", cluster.epoch, cluster.voters.join(" "))
+            } else {
+                String::new()
+            },
+        );
+    }
     let with_old_secret = figures(&cluster.nodes).map(|(_, figures)| figures.nodes_with_old_secret).max();
     if let Some(count) = with_old_secret.filter(|count| *count > 0) {
         text += &format!("secret   being changed; nodes that may have only the old one: {count}\n");
@@ -124,9 +176,9 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
 /// For each shard that waits for a master which may never come back: the command that lets another node lead.
 fn ways_out(cluster: &ClusterState) -> String {
     let has_successor = |node: &Node| {
-        cluster.nodes.iter().any(|other| other.master == node.master && other.state == health::WILL_TAKE_OVER)
+        cluster.nodes.iter().any(|other| other.master == node.master && other.state == state::WILL_TAKE_OVER)
     };
-    let waits = |node: &&Node| node.state == health::OUT_OF_SYNC && !has_successor(node);
+    let waits = |node: &&Node| node.state == state::OUT_OF_SYNC && !has_successor(node);
     let line = |node: &Node| {
         let address = &node.address;
         format!(
@@ -135,47 +187,6 @@ fn ways_out(cluster: &ClusterState) -> String {
         )
     };
     cluster.nodes.iter().filter(waits).map(line).collect()
-}
-
-/// The answer to the first question, in a line.
-fn headline(cluster: &ClusterState, painter: Painter) -> String {
-    let served = match cluster.slots_assigned {
-        16_384 => "all slots are served".to_owned(),
-        some => format!("only {some} of 16384 slots have a master"),
-    };
-    let (word, colour, text) = match (&cluster.down_reason, cluster.problems.len()) {
-        (Some(reason), _) => ("DOWN    ", Colour::Red, reason.clone()),
-        (None, 0) if cluster.is_well => {
-            ("OK      ", Colour::Green, format!("{served}, nothing needs attention"))
-        }
-        (None, 0) => ("PROBLEM ", Colour::Red, served),
-        (None, 1) => ("PROBLEM ", Colour::Red, format!("1 thing needs attention; {served}")),
-        (None, count) => ("PROBLEM ", Colour::Red, format!("{count} things need attention; {served}")),
-    };
-    format!("{} {text}", painter.paint(word, colour))
-}
-
-fn copies(cluster: &ClusterState) -> String {
-    let shards = &cluster.shards;
-    let counts = || shards.iter().map(|shard| shard.copies);
-    let (Some(fewest), Some(most)) = (counts().min(), counts().max()) else {
-        return "no slots are assigned".to_owned();
-    };
-    let machines = shards.iter().map(|shard| shard.machines.len()).min().unwrap_or(0);
-    let copies = match fewest == most {
-        true => format!("{fewest} of each shard"),
-        false => format!("{fewest} of some shards, {most} of others"),
-    };
-    if cluster.nodes.iter().any(|node| node.state == report::OTHER_PASSWORD) {
-        return format!("{copies}; their machines are known once all nodes have this password");
-    }
-    let machines = if machines == 1 { "1 machine".to_owned() } else { format!("{machines} machines") };
-    let spare = match cluster.machines_that_may_fail {
-        0 => "no machine may fail".to_owned(),
-        1 => "any 1 machine may fail".to_owned(),
-        count => format!("any {count} machines may fail at once"),
-    };
-    format!("{copies}, on {machines}; {spare}")
 }
 
 fn figures(nodes: &[Node]) -> impl Iterator<Item = (&Node, &Figures)> {
@@ -204,27 +215,6 @@ fn disk(nodes: &[Node]) -> Option<String> {
     };
     let (_, free, needed, address) = figures(nodes).filter_map(room).min()?;
     Some(format!("{} free ({address}); a checkpoint may need {}", human_bytes(free), human_bytes(needed)))
-}
-
-/// The archive of the shard that is furthest behind, and the first moment that all shards have.
-fn archive(nodes: &[Node]) -> Option<String> {
-    let url = figures(nodes).map(|(_, figures)| &figures.archive.url).find(|url| !url.is_empty())?;
-    let of_masters = || {
-        nodes
-            .iter()
-            .filter(|node| !node.slots.is_empty())
-            .map(|node| node.figures.as_ref().map(|figures| &figures.archive))
-    };
-    let behind_s = of_masters().flatten().map(|archive| archive.behind_s).max()?;
-    let firsts: Option<Vec<u64>> = of_masters()
-        .map(|archive| archive.filter(|own| own.url == *url && own.state != "gap")?.restorable_from_ms)
-        .collect();
-    Some(match firsts.and_then(|firsts| firsts.into_iter().max()) {
-        Some(first_ms) => {
-            format!("{url}  {behind_s} s behind, every moment since {}", crate::time::utc(first_ms))
-        }
-        None => format!("{url}  not every shard is known to be restorable now"),
-    })
 }
 
 fn row(node: &Node, wide: bool) -> Vec<(String, Colour)> {
@@ -258,8 +248,8 @@ fn row(node: &Node, wide: bool) -> Vec<(String, Colour)> {
 
 #[cfg(test)]
 mod tests {
-    use super::report::{Problem, Shard};
     use super::*;
+    use holdfast_server::health::report::{Problem, Shard};
 
     fn node(number: usize) -> Node {
         let is_master = number < 3;
@@ -343,8 +333,8 @@ mod tests {
         };
         let shown = |nodes| text(&ClusterState { nodes, ..ClusterState::default() }, Painter::plain(), false);
         let command = "holdfast cluster accept-loss 10.0.0.1:7000\n";
-        assert!(shown(vec![replica(health::OUT_OF_SYNC)]).ends_with(command));
-        let with_successor = vec![replica(health::OUT_OF_SYNC), replica(health::WILL_TAKE_OVER)];
+        assert!(shown(vec![replica(state::OUT_OF_SYNC)]).ends_with(command));
+        let with_successor = vec![replica(state::OUT_OF_SYNC), replica(state::WILL_TAKE_OVER)];
         assert!(!shown(with_successor).contains(command));
     }
 }

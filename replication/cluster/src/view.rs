@@ -66,6 +66,17 @@ pub enum DownReason {
 }
 
 impl DownReason {
+    /// All reasons.
+    pub const ALL: [Self; 7] = [
+        Self::NotJoined,
+        Self::Minority,
+        Self::CatchingUp,
+        Self::NoLease,
+        Self::Copy,
+        Self::SlotUnassigned,
+        Self::SlotFailed,
+    ];
+
     /// The name that `cluster_down_reason` in CLUSTER INFO, the log file, `holdfast status` and the documents
     /// use.
     pub const fn name(self) -> &'static str {

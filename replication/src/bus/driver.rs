@@ -401,6 +401,7 @@ impl Driver {
                 true => tracing::warn!("{event}"),
                 false => tracing::info!("{event}"),
             }
+            self.status.note_event(event);
         }
         for order in orders {
             results.extend(self.carry_out(order).await);

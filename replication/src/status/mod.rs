@@ -7,11 +7,12 @@ pub mod replication;
 /// The moves of slots in which this node takes part, or took part.
 pub mod moves;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use arc_swap::{ArcSwap, Cache};
+use holdfast_cluster::events::Event;
 use holdfast_cluster::slot_orders::SlotOrders;
 use holdfast_cluster::view::{Routes, View};
 use holdfast_ids::NodeId;
@@ -21,6 +22,9 @@ use tokio::sync::{Notify, watch};
 use crate::links::connection_list::Link;
 use moves::MoveList;
 use replication::{CatchUps, MasterLink, ReplicaInfo};
+
+/// So many events are kept.
+const EVENTS_MAX: usize = 100;
 
 /// What this node shows of itself and its cluster.
 pub struct Status {
@@ -46,6 +50,8 @@ pub struct Status {
     refused_nodes: AtomicUsize,
     voting: Mutex<Arc<BTreeSet<NodeId>>>,
     failure_reports: Mutex<BTreeMap<NodeId, usize>>,
+    /// The last events with their times (wall clock, ms), newest first.
+    events: Mutex<VecDeque<(u64, Event)>>,
     replicas_changed: Notify,
     /// Notified when a slot is served by another node, or when this node's role changes.
     role_changes: watch::Sender<()>,
@@ -74,6 +80,7 @@ impl Status {
             refused_nodes: AtomicUsize::new(0),
             voting: Mutex::default(),
             failure_reports: Mutex::default(),
+            events: Mutex::default(),
             replicas_changed: Notify::new(),
             role_changes: watch::Sender::new(()),
         })
@@ -91,6 +98,18 @@ impl Status {
         if has_moved {
             self.role_changes.send_replace(());
         }
+    }
+
+    /// Keeps an event, and forgets the oldest one if there are many.
+    pub fn note_event(&self, event: Event) {
+        let mut events = self.events.lock();
+        events.truncate(EVENTS_MAX - 1);
+        events.push_front((holdfast_storage::platform::clock::wall_clock_ms(), event));
+    }
+
+    /// The last events with their times (wall clock, ms), newest first.
+    pub fn events(&self) -> Vec<(u64, Event)> {
+        self.events.lock().iter().cloned().collect()
     }
 
     /// The newest view.

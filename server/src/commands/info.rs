@@ -2,7 +2,6 @@
 
 use std::cell::LazyCell;
 use std::fmt::Write as _;
-use std::sync::Arc;
 
 use holdfast_ids::DatabaseId;
 use holdfast_storage::log::LogHealth;
@@ -17,7 +16,7 @@ use crate::node::Node;
 use crate::platform;
 use crate::pubsub::SubscriptionKind;
 use crate::scripts::LuaMemory;
-use crate::stats::Rate;
+use crate::stats::{DurationBucket, Rate};
 
 /// A survey of all slots. One INFO makes at most one, and none if its sections have nothing to look for.
 type LazySurvey<'s> = LazyCell<Survey, &'s dyn Fn() -> Survey>;
@@ -59,10 +58,18 @@ pub fn info(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     Ok(Next::Reply)
 }
 
-fn describe(node: &Arc<Node>, wanted: &[String]) -> String {
+fn describe(node: &Node, wanted: &[String]) -> String {
+    describe_with(node, wanted, &|| node.store.slots().survey(platform::wall_clock_ms()))
+}
+
+/// Plain INFO, without locking a slot: the fields that need a look at the keys are 0.
+pub fn without_locks(node: &Node) -> String {
+    describe_with(node, &[], &Survey::default)
+}
+
+fn describe_with(node: &Node, wanted: &[String], make_survey: &dyn Fn() -> Survey) -> String {
     let mut text = String::new();
-    let make_survey = || node.store.slots().survey(platform::wall_clock_ms());
-    let survey = LazySurvey::new(&make_survey);
+    let survey = LazySurvey::new(make_survey);
     for &(name, by_default, section) in SECTIONS {
         let chosen = if wanted.is_empty() {
             by_default
@@ -350,6 +357,7 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "total_connections_received": stats.connections.get(),
         "total_commands_processed": stats.commands.get(),
         "instantaneous_ops_per_sec": rates.commands.per_second(),
+        "instantaneous_p99_usec": rates.p99().map_or(0, DurationBucket::microseconds),
         "total_net_input_bytes": stats.input_bytes.get(),
         "total_net_output_bytes": stats.output_bytes.get(),
         "total_net_repl_input_bytes": node.peers().map_or(0, |peers| peers.stream_received_bytes()),
@@ -476,7 +484,8 @@ fn keyspace(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     for number in 0..node.databases.count {
         let (keys, volatile) = slots.counts_of(DatabaseId(number as u8));
         if keys > 0 {
-            let ttl_ms = if volatile > 0 { survey.databases[number as usize].average_ttl_ms() } else { 0 };
+            let surveyed = if volatile > 0 { survey.databases.get(number as usize) } else { None };
+            let ttl_ms = surveyed.map_or(0, |database| database.average_ttl_ms());
             text.push_str(&format!("db{number}:keys={keys},expires={volatile},avg_ttl={ttl_ms}"));
             // Valkey and Redis have different names for the number of hashes with fields that expire. Both
             // names come after the fields that older clients know.

@@ -462,6 +462,8 @@ pub static DIRECTIVES: &[Directive] = &[
     // Seeing what happens.
     integer("slowlog-log-slower-than", -1, i64::MAX, "10000").alias("commandlog-execution-slower-than"),
     integer("slowlog-max-len", 0, i64::MAX, "128").alias("commandlog-slow-execution-max-len"),
+    row("metrics-port", ValueKind::PortOrDistance, "0").fixed(),
+    row("metrics-bind", ValueKind::Words, "127.0.0.1").fixed(),
     integer("commandlog-request-larger-than", -1, i64::MAX, "1048576"),
     integer("commandlog-large-request-max-len", 0, i64::MAX, "128"),
     integer("commandlog-reply-larger-than", -1, i64::MAX, "1048576"),

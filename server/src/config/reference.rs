@@ -32,6 +32,14 @@ const NOTES: &[(&str, &str)] = &[
         "`+100` means 100 above `port`, so that several nodes can read the same file. Redis: only a port.",
     ),
     (
+        "metrics-port",
+        "holdfast's own. HTTP for [metrics, health checks and the page](watching.md); 0 for none. `+2000` means 2000 above `port`.",
+    ),
+    (
+        "metrics-bind",
+        "holdfast's own. The addresses of `metrics-port`, as in `bind`. That port asks for no password.",
+    ),
+    (
         "tls-cert-file",
         "This and the other TLS files are read again within half a minute after they change; Redis: on CONFIG SET.",
     ),

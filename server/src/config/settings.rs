@@ -306,6 +306,10 @@ settings! {
     port: u16 = "port",
     /// Port for clients that speak TLS; 0 for none.
     tls_port: u16 = "tls-port",
+    /// Port for metrics, health checks and the page; 0 for none.
+    metrics_port: u16 = "metrics-port",
+    /// Addresses on which that port listens.
+    metrics_bind: Vec<String> = "metrics-bind",
     /// The node's certificate and its chain, PEM.
     tls_cert_file: String = "tls-cert-file",
     /// The certificate's private key, PEM.

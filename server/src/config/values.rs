@@ -29,13 +29,13 @@ impl Values {
     /// The typed configuration that these texts mean.
     pub fn config(&self) -> Config {
         let text = |name: &str| find(name).map_or("", |index| self.text(index));
-        let tls_port = match text("tls-port").strip_prefix('+').map(str::parse::<u16>) {
-            Some(Ok(distance)) => {
-                text("port").parse::<u16>().unwrap_or(0).saturating_add(distance).to_string()
-            }
-            _ => text("tls-port").to_owned(),
-        };
-        Config::read(|name| if name == "tls-port" { tls_port.as_str() } else { text(name) })
+        let ports = ["tls-port", "metrics-port"].map(|name| {
+            let distance = text(name).strip_prefix('+')?.parse::<u16>().ok()?;
+            Some((name, text("port").parse::<u16>().unwrap_or(0).saturating_add(distance).to_string()))
+        });
+        let port =
+            |name: &str| ports.iter().flatten().find(|(of, _)| *of == name).map(|(_, port)| port.as_str());
+        Config::read(|name| port(name).unwrap_or_else(|| text(name)))
     }
 
     /// The lines of all directives whose value is another one than `before`, without passwords.

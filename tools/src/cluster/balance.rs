@@ -3,19 +3,19 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_cluster::slot_plan::{self, Move};
+use holdfast_server::health::placement::master_for;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::archives::{Position, bring_up_to_date};
 use crate::login::Login;
-use crate::nodes::{NodeClient, NodeLine};
-use crate::status::{ClusterState, master_for};
+use crate::nodes::{NodeClient, NodeLine, parse_address};
+use crate::status;
 
 /// Slots that are moved by one CLUSTER MIGRATESLOTS. The progress bar advances after each.
 const SLOTS_AT_ONCE: usize = 1024;
@@ -112,9 +112,8 @@ pub fn rebalance(arguments: &RebalanceArguments, out: &mut dyn Write) -> Result<
 /// As [`rebalance`], and when the node does not join.
 pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
     let AddArguments { cluster, node, replica } = arguments;
-    let (host, port) = node.rsplit_once(':').with_context(|| format!("{node:?} is not HOST:PORT"))?;
-    let port: u16 = port.parse().with_context(|| format!("{node:?} is not HOST:PORT"))?;
-    let mut new = NodeClient::connect(host, port, &cluster.login).context(
+    let (host, port) = parse_address(node)?;
+    let mut new = NodeClient::connect(&host, port, &cluster.login).context(
         "the new node must run, and have the same login in its own files (requirepass, or a `user` line)",
     )?;
     let id: String = new.call(&["CLUSTER", "MYID"])?;
@@ -123,17 +122,24 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         let nodes = known.cluster_nodes()?;
         Ok(nodes.iter().any(|node| node.id == id))
     };
-    if !is_member(&mut known)? {
+    // After a FORGET, one of the two may not know of it for a moment.
+    let known_id: String = known.call(&["CLUSTER", "MYID"])?;
+    let began = Instant::now();
+    let has_joined = loop {
+        let (is_listed, knows) =
+            (is_member(&mut known)?, new.cluster_nodes()?.iter().any(|node| node.id == known_id));
+        if is_listed == knows || began.elapsed() > JOIN_TIMEOUT / 3 {
+            break is_listed && knows;
+        }
+        sleep(POLL_INTERVAL);
+    };
+    if !has_joined {
         // Every master must have the same functions. Otherwise clients of a slot that moves could not call
         // theirs any more.
         let functions: Vec<u8> = known.call(&["FUNCTION", "DUMP"])?;
         new.call_with::<()>(&["FUNCTION", "RESTORE"], &[&functions])?;
         known.set_answer_timeout(JOIN_TIMEOUT)?;
-        // MEET takes no host name.
-        let found = (host, port).to_socket_addrs().with_context(|| format!("look up {host}"))?;
-        let address =
-            found.min_by_key(SocketAddr::is_ipv6).with_context(|| format!("{host} has no address"))?;
-        known.call::<()>(&["CLUSTER", "MEET", &address.ip().to_string(), &port.to_string()])?;
+        known.meet(&mut new)?;
         let began = Instant::now();
         // The new node must know that it is a member, too: slots can only move to a node that reports itself
         // as a master of this cluster.
@@ -156,7 +162,7 @@ fn follow_a_master(
     id: &str,
     out: &mut dyn Write,
 ) -> Result<()> {
-    let state = ClusterState::ask(&cluster.host, cluster.port, &cluster.login)?;
+    let state = status::ask(&cluster.host, cluster.port, &cluster.login)?;
     let machine = state.nodes.iter().find(|node| node.id == id).map(|node| node.machine.as_str());
     let machine = machine.context("the new node has left the cluster again; its log says why")?;
     let master = master_for(&state.nodes, machine).context("no master with slots answers")?;

@@ -4,6 +4,8 @@
 mod accept_loss;
 /// `rebalance`, `add` and `drain`: move slots between masters.
 mod balance;
+/// `create`: makes one cluster of empty nodes.
+mod create;
 /// `recover`: makes a new cluster of the surviving nodes when a majority of voters is lost for good.
 mod recover;
 /// What a node's directory knows of its cluster, as text.
@@ -23,6 +25,9 @@ pub struct ClusterArguments {
 
 #[derive(Subcommand)]
 enum ClusterVerb {
+    /// Make one cluster of empty nodes, with the copies of each shard on different machines; a cluster that
+    /// exists is left as it is
+    Create(create::CreateArguments),
     /// Spread the slots evenly over the masters, while they serve
     Rebalance(balance::RebalanceArguments),
     /// Add a new master, and give it its share of the slots; or a replica, on another machine than its master
@@ -43,6 +48,7 @@ enum ClusterVerb {
 /// When the verb refuses or fails; the message says why.
 pub fn cluster(arguments: &ClusterArguments, input: &mut dyn BufRead, out: &mut dyn Write) -> Result<()> {
     match &arguments.verb {
+        ClusterVerb::Create(arguments) => create::create(arguments, out),
         ClusterVerb::Rebalance(arguments) => balance::rebalance(arguments, out),
         ClusterVerb::Add(arguments) => balance::add(arguments, out),
         ClusterVerb::Drain(arguments) => balance::drain(arguments, out),

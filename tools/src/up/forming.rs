@@ -63,7 +63,7 @@ pub(super) fn form(config: &LocalClusterConfig, progress: &Progress) -> Result<(
 }
 
 /// The first and last slot of master `index` of `count`. The masters' shares differ by at most one slot.
-fn share(index: u32, count: u32) -> (u32, u32) {
+pub(crate) fn share(index: u32, count: u32) -> (u32, u32) {
     let bound = |index: u32| (16_384 * index + count / 2) / count;
     (bound(index), bound(index + 1) - 1)
 }

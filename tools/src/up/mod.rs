@@ -17,7 +17,7 @@ mod terminal;
 /// The nodes as processes.
 mod processes;
 /// Makes one cluster of the nodes.
-mod forming;
+pub(crate) mod forming;
 /// `holdfast down`.
 mod down;
 

@@ -223,7 +223,11 @@ fn reset(context: &NodeContext<'_, '_, '_>, handle: Handle, mode: Option<&[u8]>)
         Some(b"hard") => true,
         Some(_) => return Err(CommandError::Syntax),
     };
-    if !context.node.is_replica() && context.node.store.slots().key_count() > 0 {
+    // A node that was just forgotten is no replica any more, and has its keys until they are set aside.
+    // `redis-cli --cluster del-node` sends its RESET at that moment.
+    let view = handle.view();
+    let is_master = view.myself().map_or(!view.registry.is_founded(), |me| me.replica_of.is_none());
+    if is_master && context.node.store.slots().key_count() > 0 {
         let text = "ERR CLUSTER RESET can't be called with master nodes containing keys";
         return Err(CommandError::Text(text.into()));
     }

@@ -1,7 +1,7 @@
 //! Prints and parses times. The log has milliseconds since 1970. People read and write dates, in UTC unless
 //! they give a time zone. Proleptic Gregorian calendar.
 
-use holdfast_storage::platform::clock::wall_clock_ms;
+use crate::platform::wall_clock_ms;
 
 const DAY_MS: u64 = 86_400_000;
 /// Days of 400 years.

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::placement;
-use super::report::{LACKS_WRITES, NOT_PROMOTED, Node, Problem, Shard, TOO_FEW_REPLICAS};
-use crate::print::human_bytes;
+use super::report::{LACKS_WRITES, NOT_PROMOTED, Node, Problem, Shard, TOO_FEW_REPLICAS, human_bytes};
 use crate::time::utc;
 
 /// Memory is a problem from this part of `maxmemory` on, where writes are refused when it is full. Percent.

@@ -1,19 +1,17 @@
-//! Collects what the nodes of a cluster report about themselves and about each other, and finds out the state
-//! of each.
+//! Finds out the state of each node from what the nodes of a cluster report about themselves and about each
+//! other.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Result, ensure};
 use holdfast_ids::Cause;
 use serde::Serialize;
 
+use super::node_line::{Fields, NodeLine, parse_parts};
 use super::report::{
     Archive, Figures, LACKS_WRITES, NOT_PROMOTED, Node, OTHER_PASSWORD, Problem, Shard, TOO_FEW_REPLICAS,
 };
 use super::safety;
-use crate::login::Login;
-use crate::nodes::{NodeClient, NodeLine};
+use crate::platform;
 
 /// State of a replica that takes the place of its master.
 pub const WILL_TAKE_OVER: &str = "master gone: WILL TAKE OVER";
@@ -21,8 +19,20 @@ pub const WILL_TAKE_OVER: &str = "master gone: WILL TAKE OVER";
 pub const OUT_OF_SYNC: &str = "master gone: OUT OF SYNC";
 /// State of a node at whose address another one answers.
 const ANOTHER_NODE: &str = "GONE: another node has its address";
-/// How long a node may take to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why there is no report of a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NoAnswer {
+    /// It cannot be reached, or takes too long.
+    Silent,
+    /// It runs, and refuses the password.
+    OtherPassword,
+    /// Another node answers at its address.
+    AnotherNode,
+}
+
+/// The fields of a node's INFO and CLUSTER INFO.
+pub type Answer = Result<Fields, NoAnswer>;
 
 /// The state of a cluster, as its nodes report it.
 #[derive(Serialize, Default, Debug)]
@@ -54,34 +64,33 @@ pub struct ClusterState {
     pub nodes: Vec<Node>,
 }
 
-type Fields = BTreeMap<String, String>;
-
 impl ClusterState {
-    /// Asks the node at this address for the cluster's nodes, then asks all of them at once.
-    ///
-    /// # Errors
-    /// When that node does not answer.
-    pub fn ask(host: &str, port: u16, login: &Login) -> Result<Self> {
-        let mut entry = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, login)?;
-        let info = entry.fields(&["CLUSTER", "INFO"])?;
-        let is_copy =
-            info.get("cluster_down_reason").is_some_and(|reason| reason == Cause::CopyOfNode.name());
-        ensure!(
-            !is_copy,
-            "{host}:{port} runs on a copy of a node's directory, and takes part in nothing: ask another node"
-        );
-        // A user without the right to ask this would find all nodes dead.
-        entry.fields(&["INFO", "cluster"])?;
-        let lines = entry.cluster_nodes()?;
-        let answers: Vec<Result<Fields>> = std::thread::scope(|scope| {
-            let asked: Vec<_> = lines.iter().map(|line| scope.spawn(|| ask_node(line, login))).collect();
-            let answers = asked.into_iter().map(|asked| asked.join());
-            answers.map(|answer| answer.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer")))).collect()
-        });
-        Ok(Self::of(&info, lines, answers))
+    /// The state of a node without a cluster, from its INFO.
+    pub fn of_lone_node(host: &str, port: u16, own: Fields) -> Self {
+        let is = |name: &str, value: &str| own.get(name).is_some_and(|own| own == value);
+        let (is_replica, is_linked) = (is("role", "slave"), !is("master_link_status", "down"));
+        let line = NodeLine {
+            host: host.to_owned(),
+            port,
+            slots: vec!["0-16383".to_owned()],
+            ..NodeLine::default()
+        };
+        let mut state = Self::of(&Fields::new(), vec![line], vec![Ok(own)]);
+        if let (true, [node]) = (is_replica, &mut state.nodes[..]) {
+            node.role = "replica";
+            if node.is_well {
+                (node.state, node.is_well) =
+                    (if is_linked { "follows" } else { "link down" }.to_owned(), is_linked);
+            }
+            state.problems = safety::problems(&state.nodes, platform::wall_clock_ms() / 1000);
+            state.is_well = state.problems.is_empty();
+        }
+        state
     }
 
-    fn of(info: &Fields, lines: Vec<NodeLine>, answers: Vec<Result<Fields>>) -> Self {
+    /// The state of a cluster. `info` and `lines` are one node's CLUSTER INFO and CLUSTER NODES; `answers`
+    /// has an answer for each line.
+    pub fn of(info: &Fields, lines: Vec<NodeLine>, answers: Vec<Answer>) -> Self {
         let get = |name: &str| info.get(name).cloned().unwrap_or_default();
         let address = |id: &str| {
             let line = lines.iter().find(|line| line.id == id);
@@ -92,9 +101,9 @@ impl ClusterState {
         voters.sort_unstable();
         let metadata_leader = info.get("cluster_metadata_leader").map(|id| address(id));
         // A node that has another password runs: passwords are changed on one node after the other.
-        let is_alive = |(line, answer): &(&NodeLine, &Result<Fields>)| match answer {
+        let is_alive = |(line, answer): &(&NodeLine, &Answer)| match answer {
             Ok(_) => true,
-            Err(error) => has_other_password(error) && !line.has("fail"),
+            Err(error) => *error == NoAnswer::OtherPassword && !line.has("fail"),
         };
         let alive: BTreeSet<&str> =
             lines.iter().zip(&answers).filter(is_alive).map(|(line, _)| line.id.as_str()).collect();
@@ -111,7 +120,7 @@ impl ClusterState {
                 answer.get("server_time_usec").and_then(|time| time.parse::<u64>().ok()).unwrap_or(0)
                     / 1_000_000;
             for (_, report) in answer.iter().filter(|(name, _)| name.starts_with("sync_replica")) {
-                let report = parse_report(&format!("{report},asked={asked_s}"));
+                let report = parse_parts(&format!("{report},asked={asked_s}"));
                 if let Some(id) = report.get("id") {
                     in_sync.insert(id.clone(), report);
                 }
@@ -167,7 +176,7 @@ impl ClusterState {
         let serving = || lines.iter().filter(|line| !line.slots.is_empty());
         let unserved = (slots_assigned < 16_384).then(|| info.get("cluster_down_reason").cloned()).flatten();
         let down_reason = undecided().or_else(|| serving().find_map(down)).or_else(silent).or(unserved);
-        let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+        let now_s = platform::wall_clock_ms() / 1000;
         let problems = safety::problems(&nodes, now_s);
         let shards = safety::shards(&nodes);
         Self {
@@ -187,23 +196,9 @@ impl ClusterState {
     }
 }
 
-fn ask_node(line: &NodeLine, login: &Login) -> Result<Fields> {
-    let deadline = Instant::now() + ANSWER_TIMEOUT;
-    let mut client = NodeClient::connect_within(ANSWER_TIMEOUT, &line.host, line.port, login)?;
-    // A node whose disk was lost starts empty at its old address.
-    ensure!(client.call::<String>(&["CLUSTER", "MYID"])? == line.id, ANOTHER_NODE);
-    let mut all = Fields::new();
-    for words in [["INFO", "everything"], ["CLUSTER", "INFO"]] {
-        let left = deadline.saturating_duration_since(Instant::now());
-        client.set_answer_timeout(left.max(Duration::from_millis(1)))?;
-        all.extend(client.fields(&words)?);
-    }
-    Ok(all)
-}
-
 fn node(
     line: &NodeLine,
-    answer: &Result<Fields>,
+    answer: &Answer,
     all: &BTreeMap<String, &Fields>,
     alive: &BTreeSet<&str>,
     report: Option<&Fields>,
@@ -255,12 +250,13 @@ fn node(
     }
 }
 
-fn figures(own: &Fields) -> Figures {
+/// What a node may run out of, and its load.
+pub fn figures(own: &Fields) -> Figures {
     let number = |name: &str| own.get(name).and_then(|value| value.parse().ok());
     let text = |name: &str| own.get(name).cloned().unwrap_or_default();
     let has_expiring_keys = own.iter().any(|(name, value)| {
         keys_of_database(name, value).is_some()
-            && parse_report(value).get("expires").is_some_and(|count| count != "0")
+            && parse_parts(value).get("expires").is_some_and(|count| count != "0")
     });
     let evicts = |policy: &String| {
         policy.starts_with("allkeys") || policy.starts_with("volatile") && has_expiring_keys
@@ -275,6 +271,11 @@ fn figures(own: &Fields) -> Figures {
         certificate_ends_at: number("tls_certificate_ends_at").filter(|seconds| *seconds > 0),
         refused_nodes: number("cluster_refused_nodes").unwrap_or(0),
         nodes_with_old_secret: number("cluster_nodes_with_old_secret").unwrap_or(0),
+        disk_used_bytes: number("log_bytes").unwrap_or(0) + number("aof_base_size").unwrap_or(0),
+        clients: number("connected_clients").unwrap_or(0),
+        commands_per_second: number("instantaneous_ops_per_sec").unwrap_or(0),
+        command_p99_us: number("instantaneous_p99_usec").unwrap_or(0),
+        last_fsync_us: number("log_last_fsync_us").unwrap_or(0),
         archive: Archive {
             url: text("archive_url"),
             state: text("archive_state"),
@@ -293,18 +294,13 @@ fn keys_of_database(name: &str, value: &str) -> Option<u64> {
     value.split(',').next()?.strip_prefix("keys=")?.parse().ok()
 }
 
-fn state_without_answer(line: &NodeLine, error: &anyhow::Error) -> String {
+fn state_without_answer(line: &NodeLine, error: &NoAnswer) -> String {
     match () {
-        () if error.to_string() == ANOTHER_NODE => ANOTHER_NODE.to_owned(),
+        () if *error == NoAnswer::AnotherNode => ANOTHER_NODE.to_owned(),
         () if line.has("fail") => "FAILED".to_owned(),
-        () if has_other_password(error) => OTHER_PASSWORD.to_owned(),
+        () if *error == NoAnswer::OtherPassword => OTHER_PASSWORD.to_owned(),
         () => "NO ANSWER".to_owned(),
     }
-}
-
-fn has_other_password(error: &anyhow::Error) -> bool {
-    let text = format!("{error:#}");
-    ["NOAUTH", "WRONGPASS"].into_iter().any(|code| text.contains(code))
 }
 
 /// The state of a replica whose master runs and has another password, and whether the replica is well.
@@ -391,14 +387,9 @@ fn out_of_sync_reason(report: &Fields) -> Option<String> {
     Some(format!("OUT OF SYNC: {}{since}", report.get("why").map_or("?", String::as_str)))
 }
 
-/// Parses `name=value,name=value`.
-fn parse_report(text: &str) -> Fields {
-    let pair = |part: &str| part.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
-    text.split(',').filter_map(pair).collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use super::super::node_line::parse_nodes;
     use super::*;
 
     const NODES: &str = "aa 10.0.0.1:7000@17000 master - 0 0 1 connected 0-16383\n\
@@ -414,10 +405,10 @@ mod tests {
     /// The states of a master and its replica that give these answers (`None`: no answer), and whether the
     /// cluster is well.
     fn states(master: Option<&str>, replica: Option<&str>) -> (String, String, bool) {
-        let answer = |text: Option<&str>| text.map(fields).ok_or_else(|| anyhow::anyhow!("timed out"));
+        let answer = |text: Option<&str>| text.map(fields).ok_or(NoAnswer::Silent);
         let cluster = ClusterState::of(
             &fields("cluster_state:ok"),
-            crate::nodes::parse_nodes(NODES),
+            parse_nodes(NODES),
             vec![answer(master), answer(replica)],
         );
         (cluster.nodes[0].state.clone(), cluster.nodes[1].state.clone(), cluster.is_well)
@@ -434,16 +425,27 @@ mod tests {
         {
             assert!(!is_well(trouble), "{trouble}");
         }
-        let barred = crate::nodes::parse_nodes(&NODES.replace("slave", "slave,nofailover"));
-        let answers = vec![Err(anyhow::anyhow!("timed out")), Ok(fields(replica))];
+        let barred = parse_nodes(&NODES.replace("slave", "slave,nofailover"));
+        let answers = vec![Err(NoAnswer::Silent), Ok(fields(replica))];
         assert_eq!(ClusterState::of(&Fields::new(), barred, answers).nodes[1].state, NOT_PROMOTED);
+    }
+
+    #[test]
+    fn a_lone_node_has_a_state_too() {
+        let of = |text| {
+            let state = ClusterState::of_lone_node("h", 1, fields(text));
+            (state.nodes[0].role, state.nodes[0].state.clone(), state.is_well)
+        };
+        assert_eq!(of("role:master"), ("master", "ok".into(), true));
+        assert_eq!(of("role:slave master_link_status:up"), ("replica", "follows".into(), true));
+        assert_eq!(of("role:slave master_link_status:down"), ("replica", "link down".into(), false));
     }
 
     #[test]
     fn the_keys_of_all_databases_count() {
         let of = |text: &str| {
-            let answers = vec![Ok(fields(text)), Err(anyhow::anyhow!("timed out"))];
-            ClusterState::of(&Fields::new(), crate::nodes::parse_nodes(NODES), answers).nodes[0].keys
+            let answers = vec![Ok(fields(text)), Err(NoAnswer::Silent)];
+            ClusterState::of(&Fields::new(), parse_nodes(NODES), answers).nodes[0].keys
         };
         assert_eq!(of("db0:keys=2,expires=1 db13:keys=5,expires=0 dbsize:keys=9"), Some(7));
         assert_eq!(of("log_health:good"), Some(0));
@@ -451,27 +453,24 @@ mod tests {
 
     #[test]
     fn a_password_that_is_being_changed_is_no_alarm() {
-        let cluster = |line: &str, answers: [Result<&str, &str>; 2]| {
-            let answer = |answer: Result<&str, &str>| match answer {
-                Ok(text) => Ok(fields(text)),
-                Err(error) => Err(anyhow::anyhow!("AUTH to 10.0.0.1:7000 failed: {error}")),
-            };
+        let cluster = |line: &str, answers: [Option<&str>; 2]| {
+            let answer = |answer: Option<&str>| answer.map(fields).ok_or(NoAnswer::OtherPassword);
             ClusterState::of(
                 &fields("cluster_state:ok cluster_metadata_voters:aa"),
-                crate::nodes::parse_nodes(line),
+                parse_nodes(line),
                 answers.into_iter().map(answer).collect(),
             )
         };
         let replica = "log_health:good master_link_status:up in_sync:1";
-        let hidden_master = cluster(NODES, [Err("WRONGPASS"), Ok(replica)]);
+        let hidden_master = cluster(NODES, [None, Some(replica)]);
         assert!(hidden_master.is_well && hidden_master.shards[0].copies == 2, "{hidden_master:?}");
         assert_eq!(hidden_master.nodes[0].state, "other password");
         let master = "log_health:good sync_replica0:id=bb,in_sync=yes";
-        assert!(cluster(NODES, [Ok(master), Err("NOAUTH")]).is_well);
+        assert!(cluster(NODES, [Some(master), None]).is_well);
         let dropped = master.replace("in_sync=yes", "in_sync=no,why=link_down");
-        assert!(!cluster(NODES, [Ok(&dropped), Err("WRONGPASS")]).is_well);
+        assert!(!cluster(NODES, [Some(&dropped), None]).is_well);
         let failed = NODES.replace("master - 0", "master,fail - 0");
-        assert!(!cluster(&failed, [Err("WRONGPASS"), Ok(replica)]).is_well);
+        assert!(!cluster(&failed, [None, Some(replica)]).is_well);
     }
 
     #[test]

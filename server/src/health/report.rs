@@ -66,7 +66,7 @@ pub struct Node {
     pub writes_wait_for: Option<String>,
 }
 
-/// What a node may run out of.
+/// What a node may run out of, and its load.
 #[derive(Serialize, Default, Debug)]
 pub struct Figures {
     /// Bytes of memory that count for `maxmemory`.
@@ -87,6 +87,16 @@ pub struct Figures {
     pub refused_nodes: u64,
     /// Nodes that may not have its new secret or password yet.
     pub nodes_with_old_secret: u64,
+    /// Bytes of its log and its images on the disk.
+    pub disk_used_bytes: u64,
+    /// Connected clients.
+    pub clients: u64,
+    /// Commands in the last second.
+    pub commands_per_second: u64,
+    /// The time that 99 % of these commands did not exceed, without waiting for the log; microseconds.
+    pub command_p99_us: u64,
+    /// How long its last fsync took, microseconds.
+    pub last_fsync_us: u64,
     /// Its archive.
     pub archive: Archive,
 }
@@ -140,4 +150,16 @@ pub struct Problem {
     pub what: String,
     /// What to do, one step a line.
     pub remedy: Vec<String>,
+}
+
+/// A number of bytes in a readable unit: 1.5 KiB, 3.2 MiB.
+pub fn human_bytes(bytes: u64) -> String {
+    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
+    let mut value = bytes as f64;
+    let mut unit = 0;
+    while value >= 1024.0 && unit + 1 < UNITS.len() {
+        value /= 1024.0;
+        unit += 1;
+    }
+    if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", UNITS[unit]) }
 }

@@ -1,0 +1,143 @@
+//! Reads the replies of CLUSTER NODES and INFO.
+
+use std::collections::BTreeMap;
+
+/// The `name:value` lines of INFO or CLUSTER INFO.
+pub type Fields = BTreeMap<String, String>;
+
+/// Reads the reply of INFO or CLUSTER INFO.
+pub fn parse_fields(text: &str) -> Fields {
+    let pair = |line: &str| line.split_once(':').map(|(name, value)| (name.to_owned(), value.to_owned()));
+    text.lines().filter_map(pair).collect()
+}
+
+/// Reads the value of a field that has parts: `name=value,name=value`.
+pub fn parse_parts(text: &str) -> Fields {
+    let pair = |part: &str| part.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
+    text.split(',').filter_map(pair).collect()
+}
+
+/// `host:port`, with an IPv6 address in brackets.
+pub fn address_text(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+/// One line of CLUSTER NODES.
+#[derive(Clone, Default, Debug)]
+pub struct NodeLine {
+    /// The node's ID.
+    pub id: String,
+    /// The host at which clients reach it.
+    pub host: String,
+    /// Its data port.
+    pub port: u16,
+    /// The port of its bus.
+    pub bus_port: u16,
+    /// `master`, `slave`, `fail` and so on.
+    pub flags: Vec<String>,
+    /// Its master's ID when it is a replica.
+    pub master: Option<String>,
+    /// Its shard's epoch.
+    pub epoch: String,
+    /// Its slots as ranges.
+    pub slots: Vec<String>,
+}
+
+impl NodeLine {
+    /// Where clients reach it, as `host:port`.
+    pub fn address(&self) -> String {
+        address_text(&self.host, self.port)
+    }
+
+    /// Whether the node has this flag.
+    pub fn has(&self, flag: &str) -> bool {
+        self.flags.iter().any(|known| known == flag)
+    }
+
+    /// How many slots it serves.
+    pub fn slot_count(&self) -> u32 {
+        self.slot_numbers().len() as u32
+    }
+
+    /// The slots it serves, ascending.
+    pub fn slot_numbers(&self) -> Vec<u16> {
+        let range = |range: &String| -> Option<std::ops::RangeInclusive<u16>> {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            Some(first.parse().ok()?..=last.parse().ok()?)
+        };
+        self.slots.iter().filter_map(range).flatten().collect()
+    }
+}
+
+/// Parses the reply of CLUSTER NODES. Lines that cannot be parsed are left out.
+pub fn parse_nodes(text: &str) -> Vec<NodeLine> {
+    text.lines().filter_map(parse_node).collect()
+}
+
+fn parse_node(line: &str) -> Option<NodeLine> {
+    let words: Vec<&str> = line.split(' ').collect();
+    let [id, address, flags, master, _, _, epoch, _, slots @ ..] = words.as_slice() else { return None };
+    let (host_port, bus) = address.split_once('@')?;
+    let (host, port) = host_port.rsplit_once(':')?;
+    Some(NodeLine {
+        id: (*id).to_owned(),
+        host: host.to_owned(),
+        port: port.parse().ok()?,
+        bus_port: bus.split(',').next()?.parse().ok()?,
+        flags: flags.split(',').map(str::to_owned).collect(),
+        master: (*master != "-").then(|| (*master).to_owned()),
+        epoch: (*epoch).to_owned(),
+        // Slots in brackets are being moved by hand (CLUSTER SETSLOT).
+        slots: slots.iter().filter(|slot| !slot.starts_with('[')).map(|&slot| slot.to_owned()).collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_of_cluster_nodes_is_parsed() {
+        let line = "07c3 127.0.0.1:7000@17000,host myself,master - 0 1426238317239 4 connected 0-5460 5462";
+        let node = &parse_nodes(line)[0];
+        assert_eq!((node.host.as_str(), node.port, node.slot_count()), ("127.0.0.1", 7000, 5462));
+        assert!(node.has("myself") && node.master.is_none());
+    }
+
+    #[test]
+    fn addresses_of_both_families_are_read_and_written() {
+        for (text, host) in
+            [("127.0.0.1:7000", "127.0.0.1"), ("[::1]:7000", "::1"), ("a.example:7000", "a.example")]
+        {
+            assert_eq!(parse_address(text).unwrap(), (host.to_owned(), 7000));
+            assert_eq!(address_text(host, 7000), text);
+        }
+        assert!(parse_address("7000").is_err() && parse_address("a:b").is_err());
+        let line = "07c3 ::1:7000@17000 myself,master - 0 0 4 connected 0-16383";
+        assert_eq!(parse_nodes(line)[0].host, "::1");
+    }
+
+    /// A server that answers every command with this text.
+    fn answering(listener: std::net::TcpListener, text: &'static str) {
+        use std::io::{Read as _, Write as _};
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let mut command = [0; 1024];
+                while stream.read(&mut command).is_ok_and(|length| length > 0) {
+                    stream.write_all(format!("${}\r\n{text}\r\n", text.len()).as_bytes()).unwrap();
+                }
+            }
+        });
+    }
+
+    #[test]
+    fn a_node_that_has_met_no_other_gets_the_address_at_which_it_was_asked() {
+        for host in ["127.0.0.1", "::1"] {
+            let Ok(listener) = std::net::TcpListener::bind((host, 0)) else { continue };
+            let port = listener.local_addr().unwrap().port();
+            answering(listener, "07c3 :7000@17000 myself,master - 0 0 4 connected 0-16383");
+            let nodes = NodeClient::connect(host, port, &Login::default()).unwrap().cluster_nodes().unwrap();
+            assert_eq!((nodes[0].host.as_str(), nodes[0].port), (host, 7000));
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! The state of a cluster in a few lines, for `holdfast status` and for the page.
+
+use super::report::{Node, OTHER_PASSWORD};
+use super::state::ClusterState;
+
+/// Are we safe? `OK`, `PROBLEM` or `DOWN`, and a line that says why.
+pub fn headline(cluster: &ClusterState) -> (&'static str, String) {
+    let served = match cluster.slots_assigned {
+        16_384 => "all slots are served".to_owned(),
+        some => format!("only {some} of 16384 slots have a master"),
+    };
+    match (&cluster.down_reason, cluster.problems.len()) {
+        (Some(reason), _) => ("DOWN", reason.clone()),
+        (None, 0) if cluster.is_well => ("OK", format!("{served}, nothing needs attention")),
+        (None, 0) => ("PROBLEM", served),
+        (None, 1) => ("PROBLEM", format!("1 thing needs attention; {served}")),
+        (None, count) => ("PROBLEM", format!("{count} things need attention; {served}")),
+    }
+}
+
+/// How many copies there are, and how many machines may fail.
+pub fn copies(cluster: &ClusterState) -> String {
+    let shards = &cluster.shards;
+    let counts = || shards.iter().map(|shard| shard.copies);
+    let (Some(fewest), Some(most)) = (counts().min(), counts().max()) else {
+        return "no slots are assigned".to_owned();
+    };
+    let machines = shards.iter().map(|shard| shard.machines.len()).min().unwrap_or(0);
+    let copies = match fewest == most {
+        true => format!("{fewest} of each shard"),
+        false => format!("{fewest} of some shards, {most} of others"),
+    };
+    if cluster.nodes.iter().any(|node| node.state == OTHER_PASSWORD) {
+        return format!("{copies}; their machines are known once all nodes have this password");
+    }
+    let machines = if machines == 1 { "1 machine".to_owned() } else { format!("{machines} machines") };
+    let spare = match cluster.machines_that_may_fail {
+        0 => "no machine may fail".to_owned(),
+        1 => "any 1 machine may fail".to_owned(),
+        count => format!("any {count} machines may fail at once"),
+    };
+    format!("{copies}, on {machines}; {spare}")
+}
+
+/// The archive of the shard that is furthest behind, and the first moment that all shards have.
+pub fn archive(nodes: &[Node]) -> Option<String> {
+    let url = nodes
+        .iter()
+        .filter_map(|node| Some(&node.figures.as_ref()?.archive.url))
+        .find(|url| !url.is_empty())?;
+    let of_masters = || {
+        nodes
+            .iter()
+            .filter(|node| !node.slots.is_empty())
+            .map(|node| node.figures.as_ref().map(|figures| &figures.archive))
+    };
+    let behind_s = of_masters().flatten().map(|archive| archive.behind_s).max()?;
+    let firsts: Option<Vec<u64>> = of_masters()
+        .map(|archive| archive.filter(|own| own.url == *url && own.state != "gap")?.restorable_from_ms)
+        .collect();
+    Some(match firsts.and_then(|firsts| firsts.into_iter().max()) {
+        Some(first_ms) => {
+            format!("{url}  {behind_s} s behind, every moment since {}", crate::time::utc(first_ms))
+        }
+        None => format!("{url}  not every shard is known to be restorable now"),
+    })
+}

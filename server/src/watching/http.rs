@@ -1,0 +1,91 @@
+//! Accepts connections on `metrics-port`, and limits what they can take: their number, their memory and their
+//! time.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use tokio::task::{JoinHandle, LocalSet, spawn_local};
+
+use super::watched::{Reply, Watched};
+use crate::platform::{self, Bound, TcpStream};
+
+/// Connections to one address. For one more the oldest is closed: idle ones must not keep a health check out.
+const CONNECTIONS_MAX: usize = 32;
+/// The longest head of a request.
+const HEAD_BYTES_MAX: usize = 32 << 10;
+/// A connection carries one request, and is closed after this time at the latest.
+const CONNECTION_MS_MAX: u64 = 15_000;
+/// The page loads nothing from elsewhere, and is in no frame.
+const POLICY: &str = "default-src 'none'; connect-src 'self'; img-src data:; script-src 'unsafe-inline'; \
+    style-src 'unsafe-inline'; frame-ancestors 'none'";
+
+/// Serves these ports for as long as the process runs.
+pub async fn serve(listeners: Vec<Bound>, watched: Arc<Watched>) {
+    let tasks = LocalSet::new();
+    for listener in listeners {
+        tasks.spawn_local(accept(listener, watched.clone()));
+    }
+    tasks.await;
+}
+
+async fn accept(listener: Bound, watched: Arc<Watched>) {
+    let listener = match platform::listen(listener) {
+        Ok(listener) => listener,
+        Err(error) => return tracing::error!(%error, "metrics-port accepts no connections"),
+    };
+    let mut connections: VecDeque<JoinHandle<()>> = VecDeque::new();
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            // Probably there are no file descriptors left, which the clients' port logs.
+            platform::sleep_ms(100).await;
+            continue;
+        };
+        connections.retain(|connection| !connection.is_finished());
+        if connections.len() >= CONNECTIONS_MAX
+            && let Some(oldest) = connections.pop_front()
+        {
+            oldest.abort();
+        }
+        connections.push_back(spawn_local(answer(stream, watched.clone())));
+        // The closed connection gives its descriptor back, and those with a request have their turn.
+        tokio::task::yield_now().await;
+    }
+}
+
+async fn answer(stream: TcpStream, watched: Arc<Watched>) {
+    let service = service_fn(|request: hyper::Request<_>| {
+        let watched = watched.clone();
+        async move {
+            let reply = match *request.method() {
+                Method::GET | Method::HEAD => watched.get(request.uri().path()).await,
+                _ => Reply::plain(StatusCode::METHOD_NOT_ALLOWED, "this port only shows; use GET"),
+            };
+            Ok::<_, Infallible>(response(reply))
+        }
+    });
+    let mut builder = http1::Builder::new();
+    builder.keep_alive(false).half_close(true).max_buf_size(HEAD_BYTES_MAX);
+    let connection = builder.serve_connection(TokioIo::new(stream), service);
+    if let Some(Err(error)) = platform::within_ms(CONNECTION_MS_MAX, connection).await {
+        tracing::debug!(%error, "a connection to metrics-port has failed");
+    }
+}
+
+fn response(Reply { status, content_type, body }: Reply) -> Response<Full<Bytes>> {
+    let head = Response::builder()
+        .status(status)
+        .header(CONTENT_TYPE, content_type)
+        .header(CACHE_CONTROL, "no-store")
+        .header(ALLOW, "GET, HEAD")
+        .header(X_CONTENT_TYPE_OPTIONS, "nosniff")
+        .header(CONTENT_SECURITY_POLICY, POLICY);
+    head.body(Full::new(body)).expect("the headers are constants")
+}

@@ -1,0 +1,106 @@
+//! The fields of INFO and CLUSTER INFO that are a metric as they are. Names that begin with `redis_` are
+//! those of redis_exporter, also where they break Prometheus's conventions, so that its boards work.
+
+use super::families::Families;
+use crate::health::node_line::Fields;
+
+/// The field, the metric, and its help. A metric that ends with `_total` is a counter.
+#[rustfmt::skip]
+const ROWS: &[(&str, &str, &str)] = &[
+    ("uptime_in_seconds", "redis_uptime_in_seconds", "Time since the start"),
+    ("connected_clients", "redis_connected_clients", "Connected clients"),
+    ("blocked_clients", "redis_blocked_clients", "Clients that are blocked"),
+    ("tracking_clients", "redis_tracking_clients", "Clients that keep a cache"),
+    ("maxclients", "redis_max_clients", "maxclients"),
+    ("maxclients", "redis_config_maxclients", "maxclients"),
+    ("used_memory", "redis_memory_used_bytes", "Memory that counts for maxmemory"),
+    ("used_memory_rss", "redis_memory_used_rss_bytes", "Resident memory"),
+    ("used_memory_peak", "redis_memory_used_peak_bytes", "The most memory since the start"),
+    ("used_memory_dataset", "redis_memory_used_dataset_bytes", "Memory of keys and values"),
+    ("used_memory_overhead", "redis_memory_used_overhead_bytes", "Other memory"),
+    ("used_memory_lua", "redis_memory_used_lua_bytes", "Memory of Lua"),
+    ("maxmemory", "redis_memory_max_bytes", "maxmemory; 0 for no limit"),
+    ("maxmemory", "redis_config_maxmemory", "maxmemory; 0 for no limit"),
+    ("total_system_memory", "redis_total_system_memory_bytes", "Memory of the machine"),
+    ("mem_fragmentation_ratio", "redis_mem_fragmentation_ratio", "Resident memory by used memory"),
+    ("used_cpu_sys", "redis_cpu_sys_seconds_total", "Processor time in the kernel"),
+    ("used_cpu_user", "redis_cpu_user_seconds_total", "Processor time outside the kernel"),
+    ("total_connections_received", "redis_connections_received_total", "Connections that were accepted"),
+    ("rejected_connections", "redis_rejected_connections_total", "Connections that were turned away"),
+    ("total_commands_processed", "redis_commands_processed_total", "Commands"),
+    ("total_net_input_bytes", "redis_net_input_bytes_total", "Bytes from clients"),
+    ("total_net_output_bytes", "redis_net_output_bytes_total", "Bytes to clients"),
+    ("total_net_repl_input_bytes", "redis_net_repl_input_bytes_total", "Bytes from the master"),
+    ("total_net_repl_output_bytes", "redis_net_repl_output_bytes_total", "Bytes to replicas"),
+    ("total_error_replies", "redis_total_error_replies", "Errors that were sent"),
+    ("expired_keys", "redis_expired_keys_total", "Expired keys that were deleted"),
+    ("evicted_keys", "redis_evicted_keys_total", "Keys that were evicted"),
+    ("keyspace_hits", "redis_keyspace_hits_total", "Reads that found their key"),
+    ("keyspace_misses", "redis_keyspace_misses_total", "Reads that did not"),
+    ("pubsub_channels", "redis_pubsub_channels", "Channels with subscribers"),
+    ("pubsub_patterns", "redis_pubsub_patterns", "Patterns with subscribers"),
+    ("acl_access_denied_auth", "redis_acl_access_denied_auth_total", "Wrong passwords"),
+    ("acl_access_denied_cmd", "redis_acl_access_denied_cmd_total", "Commands that their user may not run"),
+    ("acl_access_denied_key", "redis_acl_access_denied_key_total", "Keys that their user may not use"),
+    ("acl_access_denied_channel", "redis_acl_access_denied_channel_total", "Channels that their user may not use"),
+    ("rdb_changes_since_last_save", "redis_rdb_changes_since_last_save", "Changes since the last checkpoint"),
+    ("rdb_bgsave_in_progress", "redis_rdb_bgsave_in_progress", "Whether a checkpoint is being taken"),
+    ("rdb_last_save_time", "redis_rdb_last_save_timestamp_seconds", "When the last checkpoint was taken"),
+    ("rdb_last_bgsave_time_sec", "redis_rdb_last_bgsave_duration_sec", "How long it took"),
+    ("rdb_last_bgsave_status", "redis_rdb_last_bgsave_status", "Whether it succeeded"),
+    ("aof_enabled", "redis_aof_enabled", "Always 1: there is a log"),
+    ("aof_last_write_status", "redis_aof_last_write_status", "Whether the log takes writes"),
+    ("aof_current_size", "redis_aof_current_size_bytes", "Size of the log on the disk"),
+    ("aof_base_size", "redis_aof_base_size_bytes", "Size of the slot images"),
+    ("aof_pending_bio_fsync", "redis_aof_pending_bio_fsync", "Whether writes wait for an fsync"),
+    ("aof_delayed_fsync", "redis_aof_delayed_fsync", "Fsyncs that were slow"),
+    ("connected_slaves", "redis_connected_slaves", "Connected replicas"),
+    ("master_repl_offset", "redis_master_repl_offset", "Where the log ends"),
+    ("master_sync_in_progress", "redis_master_sync_in_progress", "Whether this replica copies everything"),
+    ("sync_full", "redis_replica_resyncs_full", "Full copies to replicas"),
+    ("sync_partial_ok", "redis_replica_partial_resync_accepted", "Replicas that went on from the log"),
+    ("sync_partial_err", "redis_replica_partial_resync_denied", "Replicas that could not"),
+    ("cluster_enabled", "redis_cluster_enabled", "Whether the node is in cluster mode"),
+    ("cluster_slots_assigned", "redis_cluster_slots_assigned", "Slots with a master"),
+    ("cluster_slots_ok", "redis_cluster_slots_ok", "Slots whose master answers"),
+    ("cluster_slots_pfail", "redis_cluster_slots_pfail", "Slots whose master is suspected"),
+    ("cluster_slots_fail", "redis_cluster_slots_fail", "Slots whose master has failed"),
+    ("cluster_known_nodes", "redis_cluster_known_nodes", "Members of the cluster"),
+    ("cluster_size", "redis_cluster_size", "Masters with slots"),
+    ("cluster_current_epoch", "redis_cluster_current_epoch", "The cluster's epoch"),
+    ("cluster_my_epoch", "redis_cluster_my_epoch", "The epoch of this node's shard"),
+    ("cluster_refused_nodes", "holdfast_cluster_refused_nodes", "Nodes that have another secret"),
+    ("cluster_nodes_with_old_secret", "holdfast_cluster_nodes_with_old_secret", "Nodes that may lack the new secret"),
+    ("cluster_can_vote", "holdfast_metadata_can_vote", "Whether this node could vote"),
+    ("cluster_metadata_voter_zones", "holdfast_metadata_voter_zones", "Machines with a voter"),
+    ("min_replicas_missing", "holdfast_min_replicas_missing", "Replicas that min-replicas-to-write misses"),
+    ("log_written_lsn", "holdfast_log_written_bytes_total", "Log that was written"),
+    ("log_durable_lsn", "holdfast_log_durable_bytes_total", "Log that is on the disk"),
+    ("log_committed_lsn", "holdfast_log_committed_bytes_total", "Log that may be acknowledged"),
+    ("log_fsyncs", "holdfast_log_fsyncs_total", "Fsyncs of the log"),
+    ("log_last_fsync_us", "holdfast_log_last_fsync_seconds", "How long the last one took"),
+    ("log_may_lack_writes", "holdfast_log_may_lack_writes", "Whether the log may be older than what was acknowledged"),
+    ("log_set_aside", "holdfast_log_set_aside_files", "Ends of the log that failovers have set aside"),
+    ("failed_checkpoints", "holdfast_failed_checkpoints", "Checkpoints that failed since the last good one"),
+    ("scrub_damage_found", "holdfast_damage_found_total", "Damage that the scrub has found"),
+    ("scrub_damage_unmended", "holdfast_damage_unrepaired", "Damage that could not be repaired"),
+    ("disk_free_bytes", "holdfast_disk_free_bytes", "Free space on the log's disk"),
+    ("checkpoint_needs_bytes", "holdfast_checkpoint_needs_bytes", "Space that the next checkpoint may need"),
+];
+
+/// Adds a metric for each of these fields that the node has.
+pub fn add(all: &mut Families, fields: &Fields) {
+    for &(field, name, help) in ROWS {
+        let value = match fields.get(field).map(|text| (text.as_str(), text.parse::<f64>())) {
+            Some(("ok", _)) => 1.0,
+            Some(("err", _)) => 0.0,
+            Some((_, Ok(microseconds))) if field.ends_with("_us") => microseconds / 1e6,
+            Some((_, Ok(number))) => number,
+            _ => continue,
+        };
+        match name.strip_suffix("_total") {
+            Some(name) => all.counter(name, help).set(&[], value),
+            None => all.gauge(name, help).set(&[], value),
+        }
+    }
+}
