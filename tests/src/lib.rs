@@ -32,6 +32,12 @@ pub mod network;
 pub mod cluster;
 /// Certificates for tests of TLS.
 pub mod certificates;
+/// Asks web servers, with curl.
+pub mod web;
+/// A real Prometheus with the shipped alert rules.
+pub mod prometheus;
+/// A real browser.
+pub mod browser;
 /// Measures how long a shard is without a master.
 pub mod failover_clock;
 /// A cluster that `holdfast up` runs on this machine.

@@ -3,8 +3,8 @@
 //!
 //! The directories are kept in `tests/formats/clusters`. The second part needs an older program, which
 //! `HOLDFAST_OLD_BINARY` names: `holdfast-server`, or `holdfast server`, with its path
-//! (`tests/formats/build-older COMMIT` builds one). All of it waits for the first release: directories and
-//! nodes of earlier builds are not supported.
+//! (`tests/formats/build-older COMMIT` builds one). Without it today's program stands in, which tries only
+//! the procedure.
 
 /// Data of all types, and how they are compared.
 #[path = "older_versions/contents.rs"]
@@ -96,7 +96,7 @@ fn assert_cluster_has(cluster: &ClusterUnderTest, replies: &str) {
 }
 
 #[test]
-#[ignore = "no version has been released yet"]
+#[ignore = "takes long: .ci/long runs it"]
 fn clusters_of_older_versions_go_on_with_all_their_data() {
     let _reserved = ports::reserve(&HOST.to_string());
     for version in versions() {
@@ -127,7 +127,7 @@ fn clusters_of_older_versions_go_on_with_all_their_data() {
 }
 
 #[test]
-#[ignore = "no version has been released yet"]
+#[ignore = "takes long: .ci/long runs it"]
 fn nodes_without_a_cluster_go_on_with_the_data_of_older_versions() {
     for version in versions() {
         let directory = Path::new(SUITE.target).join(SUITE.name).join(format!("{ALONE}-{version}"));
@@ -151,11 +151,11 @@ fn nodes_without_a_cluster_go_on_with_the_data_of_older_versions() {
 
 /// The program that `HOLDFAST_OLD_BINARY` names, with its first arguments.
 fn older_program() -> Vec<String> {
-    let words = std::env::var("HOLDFAST_OLD_BINARY").unwrap_or_default();
-    assert!(
-        !words.trim().is_empty(),
-        "HOLDFAST_OLD_BINARY names no older program. tests/formats/build-older builds one and prints its path"
-    );
+    let words = std::env::var("HOLDFAST_OLD_BINARY").ok().filter(|words| !words.trim().is_empty());
+    let Some(words) = words else {
+        println!("HOLDFAST_OLD_BINARY names no older program: today's is upgraded to itself");
+        return vec![SUITE.binary.to_owned(), "server".to_owned()];
+    };
     // An older version does not end by itself when this process is killed.
     let words = ["setpriv", "--pdeathsig", "KILL"].into_iter().chain(words.split_whitespace());
     words.map(str::to_owned).collect()
@@ -205,13 +205,13 @@ fn upgrade_under_load(name: &str, leave: impl Fn(&ClusterUnderTest, usize)) {
 }
 
 #[test]
-#[ignore = "no version has been released yet"]
+#[ignore = "takes long: .ci/long runs it"]
 fn an_upgrade_by_stopping_each_node_loses_nothing() {
     upgrade_under_load("upgrade-by-stops", |_, _| {});
 }
 
 #[test]
-#[ignore = "no version has been released yet"]
+#[ignore = "takes long: .ci/long runs it"]
 fn an_upgrade_with_cluster_failover_loses_nothing() {
     upgrade_under_load("upgrade-by-failovers", |cluster, index| {
         if cluster.is_master(index) {

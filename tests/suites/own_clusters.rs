@@ -4,6 +4,7 @@
 mod bus_garbage;
 mod data_directories;
 mod cluster_addresses;
+mod cluster_create;
 mod cluster_options;
 mod cluster_rebalance;
 mod cluster_recover;

@@ -1,7 +1,7 @@
 //! Three machines under systemd. Each boots a Debian of its own (see `tests/src/machines/`). holdfast is
-//! installed and operated there by the commands of configs/three-machines/README.md, while clients write.
-//! Whatever is done to the machines, no acknowledged write may be lost. And what an operator does by the book
-//! must not make any write fail.
+//! installed there from its Debian package, and operated by the commands of configs/three-machines/README.md,
+//! while clients write. Whatever is done to the machines, no acknowledged write may be lost. And what an
+//! operator does by the book must not make any write fail.
 //!
 //! Root only. The first run makes a Debian file system (debootstrap, two minutes); later runs take less than
 //! two minutes. `HOLDFAST_TEST_BINARIES=target/dist` installs that program instead of the one built with the
@@ -12,11 +12,16 @@ use std::time::{Duration, Instant};
 
 use holdfast_tests::background_writers::Written;
 use holdfast_tests::machines::testbed::{
-    NodeLocation, Testbed, copy_program, program_to_install, reason_to_skip,
+    NodeLocation, Testbed, make_package, program_to_install, reason_to_skip,
 };
+use holdfast_tests::prometheus::Prometheus;
 use holdfast_tests::skip::skip_test;
+use holdfast_tests::web;
 
 mod acts_of_people;
+
+/// The machines' names and cgroups are those of the process, so its tests take turns.
+static MACHINES: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 
 /// How long the nodes may take to answer, a failover on a busy machine included.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -45,7 +50,6 @@ impl Clients {
 struct Scenario {
     testbed: Testbed,
     repository: PathBuf,
-    program: std::path::PathBuf,
     written: Vec<(&'static str, Written)>,
 }
 
@@ -55,12 +59,8 @@ fn no_acknowledged_write_is_lost_on_three_machines_under_systemd() {
     if let Some(why) = reason_to_skip() {
         return skip_test(format!("three machines under systemd: {why}"));
     }
-    let started = Instant::now();
-    let repository =
-        Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is in the repository").to_owned();
-    let testbed = Testbed::boot(Path::new(env!("CARGO_TARGET_TMPDIR"))).expect("three machines boot");
-    let program = program_to_install(env!("CARGO_BIN_EXE_holdfast-under-test"));
-    let mut scenario = Scenario { testbed, repository, program, written: Vec::new() };
+    let (_turn, started) = (MACHINES.lock(), Instant::now());
+    let mut scenario = Scenario::boot(&["1.0.0", "1.0.1"]);
     println!("three machines booted after {:?}", started.elapsed());
     scenario.install_and_form();
     println!("installed and formed after {:?}", started.elapsed());
@@ -71,7 +71,7 @@ fn no_acknowledged_write_is_lost_on_three_machines_under_systemd() {
     scenario.cut_all_power();
     scenario.cut_a_cable();
     scenario.hang_a_master();
-    scenario.upgrade_all();
+    scenario.upgrade_all_and_go_back();
     scenario.start_a_copy_and_put_an_older_one_back();
     scenario.forget_the_wrong_node();
     scenario.assert_nothing_is_lost();
@@ -80,16 +80,80 @@ fn no_acknowledged_write_is_lost_on_three_machines_under_systemd() {
     println!("all done after {:?}", started.elapsed());
 }
 
+#[test]
+#[ignore = "takes long: .ci/long runs it"]
+fn from_the_package_to_tls_users_and_alarms_and_the_data_outlast_the_package() {
+    if let Some(why) = reason_to_skip().or_else(|| web::missing(&["prometheus"])) {
+        return skip_test(format!("three machines under systemd: {why}"));
+    }
+    let _turn = MACHINES.lock();
+    let mut scenario = Scenario::boot(&["1.0.0"]);
+    let stopwatch = Instant::now();
+    scenario.install_and_form();
+    let Scenario { testbed, repository, .. } = &scenario;
+    let run =
+        |heading, machine| testbed.run_documented_commands(repository, heading, machine).expect(heading);
+    assert_eq!(run("Users, once", 0), "OK\nOK");
+    testbed.make_and_share_files(repository, "A certificate, once").expect("it is made");
+    (0..3).for_each(|machine| drop(run("TLS, on each machine", machine)));
+    testbed.wait_until_whole().expect("the cluster is whole");
+    let checked = run("Check TLS", 0);
+    assert!(
+        checked.starts_with("OK ") && checked.contains(":7101") && checked.ends_with("\nOK"),
+        "{checked}"
+    );
+    // The machines cannot install it, having no way to Debian. It reads the files that the package has
+    // brought.
+    let prometheus =
+        Prometheus::start(&testbed.machines[0].root().join("usr/share/holdfast/monitoring/prometheus.yml"));
+    wait_until("all nodes are scraped, and are safe", || {
+        prometheus.query("holdfast_machines_that_may_fail == 1").len() == 6
+            && prometheus.query("ALERTS").is_empty()
+    });
+    println!("from apt install to alarms: {:?}", stopwatch.elapsed());
+
+    let manuals = "test -s /usr/share/man/man1/holdfast-cluster-create.1.gz && grep -q accept-loss /usr/share/bash-completion/completions/holdfast";
+    testbed.on(A, manuals).expect("there are manual pages and completions");
+    testbed
+        .on(A, "apt purge --yes holdfast && ! systemctl is-active % && ! systemctl is-enabled %")
+        .expect("purged");
+    let again = "apt install --yes ./holdfast_1.0.0_amd64.deb && systemctl start holdfast@7000 holdfast@7001";
+    testbed.on(A, again).expect("it is back, with its data and its secret");
+    testbed.wait_until_whole().expect("the same nodes are members again");
+}
+
 impl Scenario {
+    /// Three fresh machines, with the packages of these versions in /root. All have the same program.
+    fn boot(versions: &[&str]) -> Self {
+        let repository =
+            Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is in the repository").to_owned();
+        let (target, program) =
+            (Path::new(env!("CARGO_TARGET_TMPDIR")), env!("CARGO_BIN_EXE_holdfast-under-test"));
+        // Before the thread joins the machines' network: cargo may need the registry.
+        let make = |version: &&str| {
+            make_package(&repository, &program_to_install(program), &target.join("packages"), version)
+        };
+        let packages: Vec<PathBuf> =
+            versions.iter().map(|version| make(version).expect("the package is made")).collect();
+        let testbed = Testbed::boot(target).expect("three machines boot");
+        packages
+            .iter()
+            .for_each(|package| testbed.copy_to_all(package).expect("the package is on the machines"));
+        Self { testbed, repository, written: Vec::new() }
+    }
+
     fn install_and_form(&mut self) {
         let testbed = &self.testbed;
-        testbed
-            .copy_checkout(&self.repository, &self.program)
-            .expect("the files are brought to the machines");
         for machine in 0..3 {
             testbed
                 .run_documented_commands(&self.repository, "Install, on each machine", machine)
                 .expect("installed");
+        }
+        testbed.make_and_share_files(&self.repository, "Make the files, once").expect("they are made");
+        for machine in 0..3 {
+            testbed
+                .run_documented_commands(&self.repository, "Start, on each machine", machine)
+                .expect("started");
             for port in [7000, 7001] {
                 let state = testbed
                     .property(NodeLocation { machine, port }, "StatusText")
@@ -266,21 +330,34 @@ impl Scenario {
         });
     }
 
-    fn upgrade_all(&mut self) {
-        let (repository, program) = (self.repository.clone(), self.program.clone());
+    fn upgrade_all_and_go_back(&mut self) {
+        let repository = self.repository.clone();
         self.under_load("rolling upgrade", Clients::NoFailure, |testbed| {
+            let install = |version: &str| {
+                let before = testbed.property(A, "MainPID").expect("systemctl answers");
+                let said = testbed
+                    .on(A, &format!("apt install --yes --allow-downgrades ./holdfast_{version}_amd64.deb"));
+                assert!(said.expect("installed").contains("still run the program from before"));
+                assert_eq!(
+                    testbed.property(A, "MainPID").expect("systemctl answers"),
+                    before,
+                    "apt restarts no node"
+                );
+                testbed.on(A, "systemctl restart holdfast@7001").expect("restarted");
+            };
+            // One node tries the next version, and goes back as releases.md says.
+            install("1.0.1");
+            install("1.0.0");
             for machine in 0..3 {
-                let to = testbed.machines[machine].root().join("root/target/dist");
-                copy_program(&program, &to, "the next version").expect("the new version is there");
                 testbed
                     .run_documented_commands(&repository, "Upgrade, one machine", machine)
                     .expect("upgraded");
             }
         });
         for node in Testbed::nodes() {
-            let compare =
-                "cmp /proc/$(systemctl show --value --property=MainPID %)/exe /root/target/dist/holdfast";
-            self.testbed.on(node, compare).expect("the new version runs");
+            // The program from before would be marked as deleted.
+            let runs = "readlink /proc/$(systemctl show --value --property=MainPID %)/exe; dpkg-query --show holdfast";
+            assert_eq!(self.testbed.on(node, runs).expect("it runs"), "/usr/bin/holdfast\nholdfast\t1.0.1");
         }
         self.assert_shards_are_spread();
     }

@@ -11,7 +11,7 @@ use super::run;
 const SUITE: &str = "bookworm";
 const MIRROR: &str = "http://deb.debian.org/debian";
 /// systemd, and the tools of an operator.
-const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,redis-tools";
+const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,redis-tools,openssl";
 
 /// The directory of this file system under `cache`. The first call makes it, which takes a minute or two. The
 /// environment variable `HOLDFAST_TEST_DEBIAN_MIRROR` names another mirror to load it from.
@@ -20,7 +20,7 @@ const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,redis-tools";
 /// When it cannot be made, for example without network or without root.
 pub fn root(cache: &Path) -> anyhow::Result<PathBuf> {
     fs::create_dir_all(cache)?;
-    let root = cache.join(format!("debian-{SUITE}-1"));
+    let root = cache.join(format!("debian-{SUITE}-2"));
     let lock = File::create(cache.join("debian.lock"))?;
     // Another test process may be making it.
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).context("lock the Debian root")?;

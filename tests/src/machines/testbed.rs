@@ -16,6 +16,7 @@ use crate::background_writers::BackgroundWriters;
 use crate::client::Client;
 use crate::cluster_view::field;
 use crate::router::Router;
+use crate::{peers, web};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const PORTS: [u16; 2] = [7000, 7001];
@@ -71,10 +72,10 @@ pub fn reason_to_skip() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
         return Some("only root may boot machines".into());
     }
-    let missing = |program: &&str| run("sh", &["-c", &format!("command -v {program}")]).is_err();
+    let cargo_deb = peers::installed("cargo-deb", "cargo-deb").display().to_string();
     let programs =
         ["systemd-nspawn", "debootstrap", "ip", "nsenter", "setpriv", "unshare", "losetup", "mkfs.ext4"];
-    programs.iter().find(|program| missing(program)).map(|program| format!("{program} is not installed"))
+    web::missing(&programs).or_else(|| web::missing(&["cargo-deb"]).and(web::missing(&[&cargo_deb])))
 }
 
 impl Testbed {
@@ -103,32 +104,27 @@ impl Testbed {
         Ok(testbed)
     }
 
-    /// Copies the configuration files of the repository and the program to every machine, as if it had a
-    /// checkout. The files have a password, and the secret that the page's own command makes.
+    /// Copies files to every machine's /root.
     ///
     /// # Errors
     /// When they cannot be copied.
-    pub fn copy_checkout(&self, repository: &Path, program: &Path) -> anyhow::Result<()> {
-        let configs = self.directory.join("configs");
-        let copy = |from: &Path, to: &Path| {
-            run("cp", &["-r", &from.display().to_string(), &to.display().to_string()])
-        };
-        copy(&repository.join("configs"), &self.directory)?;
-        for name in NAMES {
-            let path = configs.join(format!("three-machines/{name}.conf"));
-            let text = fs::read_to_string(&path)?;
-            fs::write(&path, text.replace("write your own password here", PASSWORD))?;
-        }
-        let page = fs::read_to_string(configs.join("three-machines/README.md"))?;
-        for block in shell_blocks(&page, "Make the secret, once") {
-            run("sh", &["-euc", &format!("cd '{}'\n{block}", self.directory.display())])?;
-        }
+    pub fn copy_to_all(&self, files: &Path) -> anyhow::Result<()> {
         for machine in &self.machines {
             let to = machine.root().join("root");
-            copy(&configs, &to)?;
-            copy_program(program, &to.join("target/dist"), "")?;
+            if files.parent() != Some(&to) {
+                run("cp", &["-a", &files.display().to_string(), &to.display().to_string()])?;
+            }
         }
         Ok(())
+    }
+
+    /// Runs the commands under a heading on machine a, and copies the folder that they fill to the others.
+    ///
+    /// # Errors
+    /// When a command fails.
+    pub fn make_and_share_files(&self, repository: &Path, heading: &str) -> anyhow::Result<()> {
+        self.run_documented_commands(repository, heading, 0)?;
+        self.copy_to_all(&self.machines[0].root().join("root/three-machines"))
     }
 
     /// Runs the shell blocks under a heading of configs/three-machines/README.md on one machine. The page
@@ -347,16 +343,20 @@ fn is_whole() -> anyhow::Result<()> {
     if masters != 3 { bail!("the cluster has {masters} masters, not 3") } else { Ok(()) }
 }
 
-/// Copies the program to a directory of a machine. `version` is appended to it, so that it differs from
-/// earlier copies; these bytes are never read.
+/// Makes the Debian package of a program, as a release does, and returns its path.
 ///
 /// # Errors
-/// When they cannot be read or written.
-pub fn copy_program(program: &Path, to: &Path, version: &str) -> anyhow::Result<()> {
-    fs::create_dir_all(to)?;
-    let mut bytes = fs::read(program).with_context(|| format!("read {}", program.display()))?;
-    bytes.extend_from_slice(version.as_bytes());
-    Ok(fs::write(to.join("holdfast"), bytes)?)
+/// When that fails.
+pub fn make_package(
+    repository: &Path,
+    program: &Path,
+    folder: &Path,
+    version: &str,
+) -> anyhow::Result<PathBuf> {
+    let [script, program, to] =
+        [&repository.join(".ci/package"), program, folder].map(|path| path.display().to_string());
+    run(&script, &["deb", &program, &to, version])?;
+    Ok(folder.join(format!("holdfast_{version}_amd64.deb")))
 }
 
 impl Drop for Testbed {

@@ -10,11 +10,11 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_cluster::voters::VOTERS;
 use holdfast_ids::SLOT_COUNT;
+use holdfast_server::health::state::ClusterState;
 use holdfast_server::health::summary;
 
 use crate::login::Login;
 use crate::nodes::{NodeClient, NodeLine, parse_address};
-use crate::status;
 use crate::up::forming::share;
 
 /// How long one step may take once all nodes answer.
@@ -123,7 +123,7 @@ pub fn create(arguments: &CreateArguments, out: &mut dyn Write) -> Result<()> {
             members.iter().map(shown).collect::<Vec<_>>().join(", replica ")
         )?;
     }
-    wait_until_safe(addresses, login, out)
+    wait_until_safe(&mut nodes, out)
 }
 
 /// Whether the nodes are one cluster with all slots. Refuses nodes that are named twice, or are in a cluster
@@ -192,12 +192,24 @@ fn plan(machines: &[&str], copies: usize) -> Vec<Vec<usize>> {
     shards
 }
 
-fn wait_until_safe(addresses: &[String], login: &Login, out: &mut dyn Write) -> Result<()> {
-    let (host, port) = parse_address(&addresses[0])?;
-    let voters = (addresses.len().min(VOTERS) - 1) | 1;
+/// Asks the nodes at the addresses that were named: those that they announce may need TLS.
+fn state_of(nodes: &mut [Named]) -> Result<ClusterState> {
+    let (info, lines) = (nodes[0].client.fields(&["CLUSTER", "INFO"])?, nodes[0].client.cluster_nodes()?);
+    let mut answers = Vec::new();
+    for line in &lines {
+        let node = nodes.iter_mut().find(|node| node.own.id == line.id).context("another node has joined")?;
+        let mut fields = node.client.fields(&["INFO"])?;
+        fields.extend(node.client.fields(&["CLUSTER", "INFO"])?);
+        answers.push(Ok(fields));
+    }
+    Ok(ClusterState::of(&info, lines, answers))
+}
+
+fn wait_until_safe(nodes: &mut [Named], out: &mut dyn Write) -> Result<()> {
+    let voters = (nodes.len().min(VOTERS) - 1) | 1;
     let began = Instant::now();
     let cluster = retry(STEP_TIMEOUT, || {
-        let cluster = status::ask(&host, port, login)?;
+        let cluster = state_of(nodes)?;
         let unwell = cluster.nodes.iter().find(|node| !node.is_well);
         if let Some(node) = unwell {
             bail!("the cluster is formed, but {} is not well: {}", node.address, node.state);

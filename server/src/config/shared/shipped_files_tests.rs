@@ -75,10 +75,12 @@ fn the_three_machines_are_three_zones_and_otherwise_one_cluster() {
         assert!(machine.bind.contains(&machine.cluster_announce_ip));
         machine.cluster_zone.clear();
         machine.cluster_announce_ip.clear();
+        assert_eq!(machine.metrics_bind, machine.bind);
         machine.bind.clear();
+        machine.metrics_bind.clear();
     }
     assert!(machines.iter().all(|machine| *machine == machines[0]));
-    assert!(!machines[0].requirepass.is_empty());
+    assert_eq!(machines[0].requirepass, "", "a shipped password is everybody's");
     assert_eq!(machines[0].cluster_secret, "", "a shipped secret is everybody's");
 }
 

@@ -1,0 +1,54 @@
+# Six nodes on one machine, to try holdfast and to develop against it. They survive the loss of containers, not of the machine.
+# docs/containers.md has the commands. Clients must be in this network, because nodes send them to each other's addresses.
+x-node: &node
+  image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.0.0}
+  restart: unless-stopped
+  # A master hands over and takes a checkpoint before it stops.
+  stop_grace_period: 5m
+  read_only: true
+  environment:
+    HOLDFAST_SECRET_OPTIONS: |
+      cluster-secret "${HOLDFAST_SECRET:?make one with openssl rand -hex 32}"
+      requirepass "${HOLDFAST_PASSWORD:?choose a password}"
+
+services:
+  a1:
+    <<: *node
+    command: server /etc/holdfast/holdfast.conf --cluster-enabled yes --cluster-zone a --cluster-announce-ip a1
+    volumes: ["a1:/data"]
+    # The page.
+    ports: ["127.0.0.1:${HOLDFAST_PAGE_PORT:-9000}:9000"]
+  b1:
+    <<: *node
+    command: server /etc/holdfast/holdfast.conf --cluster-enabled yes --cluster-zone b --cluster-announce-ip b1
+    volumes: ["b1:/data"]
+  c1:
+    <<: *node
+    command: server /etc/holdfast/holdfast.conf --cluster-enabled yes --cluster-zone c --cluster-announce-ip c1
+    volumes: ["c1:/data"]
+  a2:
+    <<: *node
+    command: server /etc/holdfast/holdfast.conf --cluster-enabled yes --cluster-zone a --cluster-announce-ip a2
+    volumes: ["a2:/data"]
+  b2:
+    <<: *node
+    command: server /etc/holdfast/holdfast.conf --cluster-enabled yes --cluster-zone b --cluster-announce-ip b2
+    volumes: ["b2:/data"]
+  c2:
+    <<: *node
+    command: server /etc/holdfast/holdfast.conf --cluster-enabled yes --cluster-zone c --cluster-announce-ip c2
+    volumes: ["c2:/data"]
+  # Makes the cluster at the first start. Later it changes nothing.
+  create:
+    image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.0.0}
+    command: cluster create --wait 120 a1:7000 b1:7000 c1:7000 a2:7000 b2:7000 c2:7000
+    environment:
+      HOLDFAST_PASSWORD: ${HOLDFAST_PASSWORD:?choose a password}
+
+volumes:
+  a1:
+  b1:
+  c1:
+  a2:
+  b2:
+  c2:

@@ -1,0 +1,46 @@
+{{- define "holdfast.selector" -}}
+app.kubernetes.io/name: holdfast
+app.kubernetes.io/instance: {{ .Release.Name }}
+{{- end }}
+
+{{- define "holdfast.image" -}}
+{{- $image := required "set image to where you have pushed holdfast's image" .Values.image -}}
+{{- if regexMatch "[:@][^/]*$" $image }}{{ $image }}{{ else }}{{ $image }}:{{ .Chart.AppVersion }}{{ end -}}
+{{- end }}
+
+{{- define "holdfast.pods" -}}
+{{ mul .Values.masters (add1 .Values.replicas) }}
+{{- end }}
+
+{{- /* The name under which all pods are found, ready or not. */}}
+{{- define "holdfast.nodes" -}}
+{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{- define "holdfast.security" -}}
+runAsNonRoot: true
+allowPrivilegeEscalation: false
+readOnlyRootFilesystem: true
+capabilities: {drop: [ALL]}
+seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{- define "holdfast.conf" -}}
+port 7000
+dir /data/node
+metrics-port 9000
+metrics-bind * -::*
+cluster-enabled yes
+# When all pods come back with new addresses, they find each other here.
+cluster-seeds {{ include "holdfast.nodes" . }}
+maxmemory {{ .Values.maxmemory }}
+{{- if .Values.tlsSecret }}
+tls-port 7100
+tls-cluster yes
+tls-auth-clients no
+tls-cert-file /tls/tls.crt
+tls-key-file /tls/tls.key
+cluster-preferred-endpoint-type hostname
+{{- end }}
+{{ .Values.config }}
+{{- end }}

@@ -1,0 +1,109 @@
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "holdfast.selector" . | nindent 4 }}
+data:
+  holdfast.conf: | {{- include "holdfast.conf" . | nindent 4 }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "holdfast.selector" . | nindent 4 }}
+spec:
+  serviceName: {{ .Release.Name }}-nodes
+  replicas: {{ include "holdfast.pods" . }}
+  # A node is ready only with a majority of the voters, so pods must not wait for each other to start. Updates still go one by one.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{- include "holdfast.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "holdfast.selector" . | nindent 8 }}
+      annotations:
+        checksum/config: {{ include "holdfast.conf" . | sha256sum }}
+        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+    spec:
+      # A master hands over and takes a checkpoint before it stops.
+      terminationGracePeriodSeconds: 300
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext: {fsGroup: 65532, fsGroupChangePolicy: OnRootMismatch}
+      nodeSelector: {{ toJson .Values.nodeSelector }}
+      tolerations: {{ toJson .Values.tolerations }}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          # Machines that take no pods, such as the control plane's, must not count as empty ones.
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels: {{- include "holdfast.selector" . | nindent 14 }}
+      containers:
+        - name: holdfast
+          image: {{ include "holdfast.image" . }}
+          args:
+            - server
+            - /config/holdfast.conf
+            - --cluster-announce-ip
+            - $(POD_IP)
+            - --cluster-announce-hostname
+            - $(POD_NAME).{{ include "holdfast.nodes" . }}
+            # Each of Kubernetes's nodes is a zone: it can fail as a whole.
+            - --cluster-zone
+            - $(MACHINE)
+          env:
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            - {name: CLUSTER_SECRET, valueFrom: {secretKeyRef: {name: {{ .Values.secret }}, key: cluster-secret}}}
+            # Also for `kubectl exec ... -- holdfast status`.
+            - {name: HOLDFAST_PASSWORD, valueFrom: {secretKeyRef: {name: {{ .Values.secret }}, key: password}}}
+            - name: HOLDFAST_SECRET_OPTIONS
+              value: |
+                cluster-secret '$(CLUSTER_SECRET)'
+                requirepass '$(HOLDFAST_PASSWORD)'
+          {{- with .Values.environmentSecret }}
+          envFrom: [{secretRef: {name: {{ . }}}}]
+          {{- end }}
+          ports:
+            - {name: redis, containerPort: 7000}
+            - {name: bus, containerPort: 17000}
+            - {name: metrics, containerPort: 9000}
+          # A node is alive while it loads its data or waits for others, however long that takes.
+          livenessProbe: {httpGet: {path: /healthz, port: metrics}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
+          # A replica is ready when it could take over.
+          readinessProbe: {httpGet: {path: /readyz, port: metrics}, periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 2}
+          resources: {{ toJson .Values.resources }}
+          securityContext: {{- include "holdfast.security" . | nindent 12 }}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: config, mountPath: /config}
+            {{- if .Values.tlsSecret }}
+            - {name: tls, mountPath: /tls}
+            {{- end }}
+      volumes:
+        - {name: config, configMap: {name: {{ .Release.Name }}}}
+        {{- with .Values.tlsSecret }}
+        - {name: tls, secret: {secretName: {{ . }}}}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources: {requests: {storage: {{ .Values.storage.size }}}}
+---
+# One pod at a time, and only while all others are ready: so every shard keeps a copy, and the voters their majority.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "holdfast.selector" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "holdfast.selector" . | nindent 6 }}

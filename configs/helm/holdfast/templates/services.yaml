@@ -1,0 +1,24 @@
+# For the nodes themselves and for Prometheus: all pods, ready or not.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-nodes
+  labels: {{- include "holdfast.selector" . | nindent 4 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "holdfast.selector" . | nindent 4 }}
+  ports:
+    - {name: bus, port: 17000}
+    - {name: metrics, port: 9000}
+---
+# Where clients begin.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "holdfast.selector" . | nindent 4 }}
+spec:
+  selector: {{- include "holdfast.selector" . | nindent 4 }}
+  ports:
+    - {name: redis, port: {{ if .Values.tlsSecret }}7100{{ else }}7000{{ end }}}

@@ -1,0 +1,38 @@
+# Where you have pushed the image. Without a tag, the chart's appVersion.
+image: ""
+
+# The Secret that you have made, with the keys "cluster-secret" and "password" (docs/containers.md). The chart makes none: one that an
+# upgrade or a new installation replaced would lock the nodes out of each other.
+secret: holdfast
+
+# masters x (1 + replicas) pods. The cluster is made at the installation. Raising the numbers later only starts empty pods, for
+# `holdfast cluster add`. Before you lower them, drain and remove the last pods.
+masters: 3
+replicas: 1
+
+# Each pod's volume. It outlives the pod, and the release.
+storage:
+  size: 20Gi
+  className: ""
+
+# maxmemory must be well below the limit: a node also needs memory for clients and checkpoints.
+maxmemory: 1gb
+resources:
+  requests: {cpu: 500m, memory: 2Gi}
+  limits: {memory: 2Gi}
+
+# More lines of holdfast.conf. A change restarts the pods, one after the other.
+config: |
+  io-threads 2
+  wal-retain-size 1gb
+
+# A Secret of type kubernetes.io/tls. With it clients speak TLS on port 7100, and are sent there by host name. The certificate needs the
+# name *.RELEASE-nodes.NAMESPACE.svc.
+tlsSecret: ""
+
+# A Secret whose keys become environment variables: AWS_ACCESS_KEY_ID and so on, for `archive s3://...`.
+environmentSecret: ""
+
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}

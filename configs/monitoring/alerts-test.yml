@@ -1,0 +1,372 @@
+# promtool test rules configs/monitoring/alerts-test.yml
+# Each case names all alarms that fire 45 s after its fault began. The suite `watching` checks that no rule is left out.
+rule_files: [alerts.yml]
+evaluation_interval: 5s
+tests:
+  - name: a dead node, and not its consequences
+    interval: 5s
+    input_series:
+      - {series: 'up{job="holdfast", instance="b"}', values: 0x99}
+      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", address="b:7000"}', values: 0x99}
+      - {series: 'holdfast_node_info{job="holdfast", instance="b", address="b:7000"}', values: 1 stale}
+      - {series: 'holdfast_machines_that_may_fail{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'redis_cluster_known_nodes{job="holdfast", instance="a"}', values: 6x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastNodeDown"}', value: 1}]
+  - name: a dead node does not hide the replica of another shard
+    interval: 5s
+    input_series:
+      - {series: 'up{job="holdfast", instance="c"}', values: 0x99}
+      - {series: 'holdfast_node_info{job="holdfast", instance="c", address="c:7000"}', values: 1 stale}
+      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", address="b:7000"}', values: 0x99}
+      - {series: 'holdfast_node_info{job="holdfast", instance="b", address="b:7000"}', values: 1 stale}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastNodeDown"}', value: 1}, {labels: '{alertname="HoldfastReplicaOutOfSync"}', value: 1}]
+  - name: a quick restart
+    interval: 5s
+    input_series:
+      - {series: 'up{job="holdfast", instance="a"}', values: 1 0x3 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: []
+  - name: no majority
+    interval: 5s
+    input_series:
+      - {series: 'redis_cluster_state{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'redis_cluster_known_nodes{job="holdfast", instance="a"}', values: 6x99}
+      - {series: 'holdfast_cluster_down{job="holdfast", instance="a", reason="no_majority_of_voters_heard"}', values: 1x99}
+      - {series: 'holdfast_metadata_has_leader{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'holdfast_build_info{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastMajorityLost"}', value: 1}]
+  - name: a shard without a master
+    interval: 5s
+    input_series:
+      - {series: 'redis_cluster_state{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'redis_cluster_state{job="holdfast", instance="b"}', values: 0x99}
+      - {series: 'holdfast_machines_that_may_fail{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'redis_cluster_known_nodes{job="holdfast", instance="a"}', values: 6x99}
+      - {series: 'holdfast_build_info{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastSlotsNotServed"}', value: 1}]
+  - name: the same without full coverage
+    interval: 5s
+    input_series:
+      - {series: 'redis_cluster_state{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'redis_cluster_known_nodes{job="holdfast", instance="a"}', values: 6x99}
+      - {series: 'redis_cluster_slots_assigned{job="holdfast", instance="a"}', values: 16384x99}
+      - {series: 'redis_cluster_slots_fail{job="holdfast", instance="a"}', values: 5461x99}
+      - {series: 'holdfast_build_info{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastSlotsNotServed"}', value: 1}]
+  - name: another secret
+    interval: 5s
+    input_series:
+      - {series: 'redis_cluster_state{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'redis_cluster_state{job="holdfast", instance="b"}', values: 1x99}
+      - {series: 'holdfast_cluster_refused_nodes{job="holdfast", instance="a"}', values: 5x99}
+      - {series: 'holdfast_cluster_refused_nodes{job="holdfast", instance="b"}', values: 1x99}
+      - {series: 'holdfast_build_info{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'holdfast_build_info{job="holdfast", instance="b"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastSecretsDiffer"}', value: 1}]
+  - name: one node is cut off
+    interval: 5s
+    input_series:
+      - {series: 'redis_cluster_state{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'redis_cluster_state{job="holdfast", instance="b"}', values: 1x99}
+      - {series: 'holdfast_cluster_down{job="holdfast", instance="a", reason="no_majority_of_voters_heard"}', values: 1x99}
+      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", address="b:7000"}', values: 0x99}
+      - {series: 'holdfast_build_info{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'holdfast_build_info{job="holdfast", instance="b"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastNodeDoesNotServe"}', value: 1}]
+  - name: a thread hangs
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_hangs{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastNodeHangs"}', value: 1}]
+  - name: a disk hangs
+    interval: 5s
+    input_series:
+      - {series: 'redis_aof_pending_bio_fsync{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'holdfast_log_durable_bytes_total{job="holdfast", instance="a"}', values: 7x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastNodeHangs"}', value: 1}]
+  - name: a busy disk
+    interval: 5s
+    input_series:
+      - {series: 'redis_aof_pending_bio_fsync{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'holdfast_log_durable_bytes_total{job="holdfast", instance="a"}', values: 0+9x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: []
+  - name: a full disk, and not its consequences
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_log_health{job="holdfast", instance="a", state="disk_full"}', values: 1x99}
+      - {series: 'holdfast_log_health{job="holdfast", instance="a", state="good"}', values: 0x99}
+      - {series: 'redis_aof_pending_bio_fsync{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'holdfast_log_durable_bytes_total{job="holdfast", instance="a"}', values: 7x99}
+      - {series: 'holdfast_metadata_can_vote{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'holdfast_disk_free_bytes{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'holdfast_checkpoint_needs_bytes{job="holdfast", instance="a"}', values: 2x99}
+      - {series: 'holdfast_failed_checkpoints{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'holdfast_machines_that_may_fail{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'redis_cluster_known_nodes{job="holdfast", instance="a"}', values: 6x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastDiskFull"}', value: 1}]
+  - name: a failed disk
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_log_health{job="holdfast", instance="a", state="disk_failed"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastDiskFailed"}', value: 1}]
+  - name: a disk that is nearly full
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_disk_free_bytes{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'holdfast_checkpoint_needs_bytes{job="holdfast", instance="a"}', values: 2x99}
+      - {series: 'holdfast_failed_checkpoints{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastDiskNearlyFull"}', value: 1}]
+  - name: a slow disk
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_log_last_fsync_seconds{job="holdfast", instance="a"}', values: 0.3x99}
+      - {series: 'holdfast_log_fsyncs_total{job="holdfast", instance="a"}', values: 0+5x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="HoldfastDiskSlow"}', value: 1}]
+  - name: one slow fsync, long ago
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_log_last_fsync_seconds{job="holdfast", instance="a"}', values: 0.3x99}
+      - {series: 'holdfast_log_fsyncs_total{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples: []
+  - name: checkpoints fail
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_failed_checkpoints{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastCheckpointsFail"}', value: 1}]
+  - name: damage
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_damage_unrepaired{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastDamageNotRepaired"}', value: 1}]
+  - name: memory
+    interval: 5s
+    input_series:
+      - {series: 'redis_memory_used_bytes{job="holdfast", instance="a"}', values: 95x99}
+      - {series: 'redis_memory_max_bytes{job="holdfast", instance="a"}', values: 100x99}
+      - {series: 'holdfast_memory_evicts{job="holdfast", instance="a"}', values: 0x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastMemoryNearlyFull"}', value: 1}]
+  - name: a full cache
+    interval: 5s
+    input_series:
+      - {series: 'redis_memory_used_bytes{job="holdfast", instance="a"}', values: 95x99}
+      - {series: 'redis_memory_max_bytes{job="holdfast", instance="a"}', values: 100x99}
+      - {series: 'holdfast_memory_evicts{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: []
+  - name: no maxmemory
+    interval: 5s
+    input_series:
+      - {series: 'redis_memory_used_bytes{job="holdfast", instance="a"}', values: 95x99}
+      - {series: 'redis_memory_max_bytes{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'holdfast_memory_evicts{job="holdfast", instance="a"}', values: 0x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: []
+  - name: clients
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_build_info{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'redis_connected_clients{job="holdfast", instance="a"}', values: 95x99}
+      - {series: 'redis_max_clients{job="holdfast", instance="a"}', values: 100x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastTooManyClients"}', value: 1}]
+  - name: a Redis under redis_exporter is none of ours
+    interval: 5s
+    input_series:
+      - {series: 'redis_connected_clients{job="holdfast", instance="a"}', values: 95x99}
+      - {series: 'redis_max_clients{job="holdfast", instance="a"}', values: 100x99}
+      - {series: 'redis_start_time_seconds{job="holdfast", instance="a"}', values: 0+1x99}
+      - {series: 'redis_replica_resyncs_full{job="holdfast", instance="a"}', values: 0+1x99}
+      - {series: 'redis_cluster_state{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'redis_master_link_up{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'redis_cluster_enabled{job="holdfast", instance="a"}', values: 0x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: []
+  - name: min-replicas-to-write
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_min_replicas_missing{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'holdfast_master{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastTooFewReplicas"}', value: 1}]
+  - name: a voter without its disk
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_metadata_can_vote{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'holdfast_machines_that_may_fail{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'redis_cluster_known_nodes{job="holdfast", instance="a"}', values: 6x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastCannotVote"}', value: 1}]
+  - name: a replica lags
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", address="b:7000"}', values: 0x99}
+      - {series: 'holdfast_node_info{job="holdfast", instance="b", address="b:7000"}', values: 1 stale}
+      - {series: 'holdfast_machines_that_may_fail{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'redis_cluster_known_nodes{job="holdfast", instance="a"}', values: 6x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastReplicaOutOfSync"}', value: 1}]
+  - name: a replica without a cluster
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_build_info{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'redis_master_link_up{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'redis_cluster_enabled{job="holdfast", instance="a"}', values: 0x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastReplicaOutOfSync"}', value: 1}]
+  - name: no leader
+    interval: 5s
+    input_series:
+      - {series: 'redis_cluster_known_nodes{job="holdfast", instance="a"}', values: 6x99}
+      - {series: 'holdfast_metadata_has_leader{job="holdfast", instance="a"}', values: 0x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastNoMetadataLeader"}', value: 1}]
+  - name: two copies on one machine
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_machines_that_may_fail{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'redis_cluster_known_nodes{job="holdfast", instance="a"}', values: 6x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastNoMachineMayFail"}', value: 1}]
+  - name: an accepted loss
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_last_unclean_failover_epoch{job="holdfast", instance="a", shard="s"}', values: 0 7x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastUncleanFailover"}', value: 1}]
+  - name: a loss of long ago
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_last_unclean_failover_epoch{job="holdfast", instance="a", shard="s"}', values: 7x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: []
+  - name: a node that crashes
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_build_info{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'redis_start_time_seconds{job="holdfast", instance="a"}', values: 0+1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastRestartsOften"}', value: 1}]
+  - name: full copies
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_build_info{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'redis_replica_resyncs_full{job="holdfast", instance="a"}', values: 0+1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastFullCopiesOften"}', value: 1}]
+  - name: the archive does not answer
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_archive_state{job="holdfast", instance="a", state="ok"}', values: 0x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastArchiveBehind"}', value: 1}]
+  - name: its backlog
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_archive_backlog_bytes{job="holdfast", instance="a"}', values: 9x99}
+      - {series: 'holdfast_archive_backlog_max_bytes{job="holdfast", instance="a"}', values: 10x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastArchiveBacklogNearlyFull"}', value: 1}]
+  - name: a certificate
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_tls_certificate_end_timestamp_seconds{job="holdfast", instance="a"}', values: 86400x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastCertificateEnds"}', value: 1}]
+  - name: a certificate for a year
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_tls_certificate_end_timestamp_seconds{job="holdfast", instance="a"}', values: 31536000x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: []

@@ -1,0 +1,218 @@
+# Prometheus's alert rules for holdfast. docs/watching.md says how to install them.
+#
+# They expect one job for each cluster, whose name begins with "holdfast", and that is scraped every 10 s or more often.
+# A fault gives one alarm: a rule for a consequence is silent while the alarm for its cause is pending or firing ("unless ... ALERTS").
+# So causes stand first. "warning": the cluster serves, and has less to spare. "critical": clients notice, or data are in danger.
+groups:
+  - name: holdfast
+    interval: 5s
+    rules:
+      - alert: HoldfastNodeDown
+        expr: up{job=~"holdfast.*"} == 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastnodedown
+      - alert: HoldfastMajorityLost
+        expr: |
+          count by (job) (holdfast_cluster_down{reason="no_majority_of_voters_heard"} == 1)
+          unless on (job) redis_cluster_state == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} serves nothing: most voters are gone, or cannot reach each other"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastmajoritylost
+      - alert: HoldfastSlotsNotServed
+        expr: |
+          (
+            max by (job) (redis_cluster_state) == 0
+            or count by (job) (redis_cluster_slots_assigned - redis_cluster_slots_fail < 16384 and redis_cluster_state == 1 and redis_cluster_known_nodes > 1)
+          )
+          and on (job) holdfast_build_info
+          unless on (job) ALERTS{alertname="HoldfastMajorityLost"}
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} does not serve all slots"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastslotsnotserved
+      - alert: HoldfastSecretsDiffer
+        expr: |
+          holdfast_cluster_refused_nodes > 0
+          and (redis_cluster_state == 0 or redis_cluster_known_nodes == 1)
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} and the other nodes refuse each other"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastsecretsdiffer
+      - alert: HoldfastNodeDoesNotServe
+        expr: |
+          (redis_cluster_state == 0 and on (job) redis_cluster_state == 1 and on (job, instance) holdfast_build_info)
+          unless on (job, instance) ALERTS{alertname=~"Holdfast(SecretsDiffer|NodeHangs|DiskFull|DiskFailed)"}
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} serves nothing, while other nodes do"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastnodedoesnotserve
+      - alert: HoldfastNodeHangs
+        expr: |
+          holdfast_hangs == 1
+          or (min_over_time(redis_aof_pending_bio_fsync[20s]) == 1 and changes(holdfast_log_durable_bytes_total[20s]) == 0)
+          unless on (job, instance) holdfast_log_health{state="good"} == 0
+        for: 20s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} or its disk hangs"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastnodehangs
+      - alert: HoldfastDiskFull
+        expr: holdfast_log_health{state="disk_full"} == 1
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastdiskfull
+      - alert: HoldfastDiskFailed
+        expr: holdfast_log_health{state="disk_failed"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has failed"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastdiskfailed
+      - alert: HoldfastDiskNearlyFull
+        expr: |
+          holdfast_disk_free_bytes < holdfast_checkpoint_needs_bytes
+          unless on (job, instance) ALERTS{alertname="HoldfastDiskFull"}
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} may be too small for the next checkpoint"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastdisknearlyfull
+      - alert: HoldfastDiskSlow
+        expr: |
+          quantile_over_time(0.5, holdfast_log_last_fsync_seconds[1m]) > 0.1
+          and increase(holdfast_log_fsyncs_total[1m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Fsyncs of {{ $labels.instance }} take {{ $value | humanizeDuration }}"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastdiskslow
+      - alert: HoldfastCheckpointsFail
+        expr: |
+          holdfast_failed_checkpoints > 0
+          unless on (job, instance) ALERTS{alertname=~"Holdfast(DiskFull|DiskFailed|DiskNearlyFull)"}
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "Checkpoints of {{ $labels.instance }} fail"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastcheckpointsfail
+      - alert: HoldfastDamageNotRepaired
+        expr: holdfast_damage_unrepaired > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Files of {{ $labels.instance }} are damaged, and no other node could repair them"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastdamagenotrepaired
+      - alert: HoldfastMemoryNearlyFull
+        expr: |
+          redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9
+          and holdfast_memory_evicts == 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of maxmemory"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastmemorynearlyfull
+      - alert: HoldfastTooManyClients
+        expr: |
+          redis_connected_clients / redis_max_clients > 0.9
+          and on (job, instance) holdfast_build_info
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of maxclients"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfasttoomanyclients
+      - alert: HoldfastTooFewReplicas
+        expr: holdfast_min_replicas_missing > 0 and holdfast_master == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} takes no writes: it has fewer replicas than min-replicas-to-write"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfasttoofewreplicas
+      - alert: HoldfastCannotVote
+        expr: |
+          holdfast_metadata_can_vote == 0
+          unless on (job, instance) ALERTS{alertname=~"Holdfast(DiskFull|DiskFailed|NodeHangs)"}
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot vote"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastcannotvote
+      - alert: HoldfastReplicaOutOfSync
+        expr: |
+          (
+            holdfast_replica_in_sync == 0
+            unless on (job, address) (max_over_time(holdfast_node_info[6h]) and on (job, instance) ALERTS{alertname=~"Holdfast(NodeDown|SecretsDiffer|NodeDoesNotServe|NodeHangs|DiskFull|DiskFailed)"})
+            unless on (job, instance) redis_cluster_state == 0
+            unless on (job, instance) ALERTS{alertname=~"Holdfast(NodeHangs|DiskFull|DiskFailed)"}
+          )
+          or (redis_master_link_up == 0 and on (job, instance) redis_cluster_enabled == 0 and on (job, instance) holdfast_build_info)
+        for: 40s
+        labels: {severity: warning}
+        annotations:
+          summary: "Replica {{ or $labels.address $labels.instance }} runs, but is out of sync"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastreplicaoutofsync
+      - alert: HoldfastNoMetadataLeader
+        expr: |
+          max by (job) (holdfast_metadata_has_leader and redis_cluster_known_nodes > 1) == 0
+          unless on (job) ALERTS{alertname=~"Holdfast(MajorityLost|SlotsNotServed)"}
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The voters of {{ $labels.job }} have no leader"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastnometadataleader
+      - alert: HoldfastNoMachineMayFail
+        expr: |
+          max by (job) (holdfast_machines_that_may_fail and redis_cluster_known_nodes > 1) == 0
+          unless on (job) ALERTS{alertname=~"Holdfast(NodeDown|MajorityLost|SlotsNotServed|SecretsDiffer|NodeDoesNotServe|NodeHangs|DiskFull|DiskFailed|CannotVote|ReplicaOutOfSync)"}
+        for: 40s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} would not survive the loss of one machine"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastnomachinemayfail
+      - alert: HoldfastUncleanFailover
+        expr: max by (job, shard) (holdfast_last_unclean_failover_epoch > min_over_time(holdfast_last_unclean_failover_epoch[1h]))
+        labels: {severity: critical}
+        annotations:
+          summary: "Shard {{ $labels.shard }} of {{ $labels.job }} may have lost acknowledged writes"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastuncleanfailover
+      - alert: HoldfastRestartsOften
+        expr: changes(redis_start_time_seconds[15m]) > 3 and on (job, instance) holdfast_build_info
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has started {{ $value }} times in 15 minutes"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastrestartsoften
+      - alert: HoldfastFullCopiesOften
+        expr: increase(redis_replica_resyncs_full[1h]) > 3.5 and on (job, instance) holdfast_build_info
+        labels: {severity: warning}
+        annotations:
+          summary: "Replicas of {{ $labels.instance }} copy everything again and again"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastfullcopiesoften
+      - alert: HoldfastArchiveBehind
+        expr: holdfast_archive_state{state="ok"} == 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive lacks writes of {{ $labels.instance }}"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastarchivebehind
+      - alert: HoldfastArchiveBacklogNearlyFull
+        expr: holdfast_archive_backlog_bytes / (holdfast_archive_backlog_max_bytes > 0) > 0.8
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of archive-backlog"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastarchivebacklognearlyfull
+      - alert: HoldfastCertificateEnds
+        expr: holdfast_tls_certificate_end_timestamp_seconds - time() < 7 * 86400
+        for: 15s
+        labels: {severity: warning}
+        annotations:
+          summary: "The TLS certificate of {{ $labels.instance }} ends within a week, or has ended"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastcertificateends
