@@ -7,9 +7,8 @@ x-node: &node
   stop_grace_period: 5m
   read_only: true
   environment:
-    HOLDFAST_SECRET_OPTIONS: |
-      cluster-secret "${HOLDFAST_SECRET:?make one with openssl rand -hex 32}"
-      requirepass "${HOLDFAST_PASSWORD:?choose a password}"
+    HOLDFAST_CLUSTER_SECRET: ${HOLDFAST_SECRET:?make one with openssl rand -hex 32}
+    HOLDFAST_REQUIREPASS: ${HOLDFAST_PASSWORD:?choose a password}
 
 services:
   a1:

@@ -6,9 +6,10 @@ tests:
   - name: a dead node, and not its consequences
     interval: 5s
     input_series:
+      - {series: 'up{job="holdfast", instance="a"}', values: 1x99}
       - {series: 'up{job="holdfast", instance="b"}', values: 0x99}
-      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", address="b:7000"}', values: 0x99}
-      - {series: 'holdfast_node_info{job="holdfast", instance="b", address="b:7000"}', values: 1 stale}
+      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", id="b"}', values: 0x99}
+      - {series: 'holdfast_node_info{job="holdfast", instance="b", id="b"}', values: 1 stale}
       - {series: 'holdfast_machines_that_may_fail{job="holdfast", instance="a"}', values: 0x99}
       - {series: 'redis_cluster_known_nodes{job="holdfast", instance="a"}', values: 6x99}
     promql_expr_test:
@@ -18,10 +19,11 @@ tests:
   - name: a dead node does not hide the replica of another shard
     interval: 5s
     input_series:
+      - {series: 'up{job="holdfast", instance="a"}', values: 1x99}
       - {series: 'up{job="holdfast", instance="c"}', values: 0x99}
-      - {series: 'holdfast_node_info{job="holdfast", instance="c", address="c:7000"}', values: 1 stale}
-      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", address="b:7000"}', values: 0x99}
-      - {series: 'holdfast_node_info{job="holdfast", instance="b", address="b:7000"}', values: 1 stale}
+      - {series: 'holdfast_node_info{job="holdfast", instance="c", id="c"}', values: 1 stale}
+      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", id="b"}', values: 0x99}
+      - {series: 'holdfast_node_info{job="holdfast", instance="b", id="b"}', values: 1 stale}
     promql_expr_test:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45s
@@ -37,7 +39,7 @@ tests:
   - name: no majority
     interval: 5s
     input_series:
-      - {series: 'redis_cluster_state{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'holdfast_serves{job="holdfast", instance="a"}', values: 0x99}
       - {series: 'redis_cluster_known_nodes{job="holdfast", instance="a"}', values: 6x99}
       - {series: 'holdfast_cluster_down{job="holdfast", instance="a", reason="no_majority_of_voters_heard"}', values: 1x99}
       - {series: 'holdfast_metadata_has_leader{job="holdfast", instance="a"}', values: 0x99}
@@ -49,8 +51,8 @@ tests:
   - name: a shard without a master
     interval: 5s
     input_series:
-      - {series: 'redis_cluster_state{job="holdfast", instance="a"}', values: 0x99}
-      - {series: 'redis_cluster_state{job="holdfast", instance="b"}', values: 0x99}
+      - {series: 'holdfast_serves{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'holdfast_serves{job="holdfast", instance="b"}', values: 0x99}
       - {series: 'holdfast_machines_that_may_fail{job="holdfast", instance="a"}', values: 0x99}
       - {series: 'redis_cluster_known_nodes{job="holdfast", instance="a"}', values: 6x99}
       - {series: 'holdfast_build_info{job="holdfast", instance="a"}', values: 1x99}
@@ -61,7 +63,7 @@ tests:
   - name: the same without full coverage
     interval: 5s
     input_series:
-      - {series: 'redis_cluster_state{job="holdfast", instance="a"}', values: 1x99}
+      - {series: 'holdfast_serves{job="holdfast", instance="a"}', values: 1x99}
       - {series: 'redis_cluster_known_nodes{job="holdfast", instance="a"}', values: 6x99}
       - {series: 'redis_cluster_slots_assigned{job="holdfast", instance="a"}', values: 16384x99}
       - {series: 'redis_cluster_slots_fail{job="holdfast", instance="a"}', values: 5461x99}
@@ -73,8 +75,8 @@ tests:
   - name: another secret
     interval: 5s
     input_series:
-      - {series: 'redis_cluster_state{job="holdfast", instance="a"}', values: 0x99}
-      - {series: 'redis_cluster_state{job="holdfast", instance="b"}', values: 1x99}
+      - {series: 'holdfast_serves{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'holdfast_serves{job="holdfast", instance="b"}', values: 1x99}
       - {series: 'holdfast_cluster_refused_nodes{job="holdfast", instance="a"}', values: 5x99}
       - {series: 'holdfast_cluster_refused_nodes{job="holdfast", instance="b"}', values: 1x99}
       - {series: 'holdfast_build_info{job="holdfast", instance="a"}', values: 1x99}
@@ -86,10 +88,10 @@ tests:
   - name: one node is cut off
     interval: 5s
     input_series:
-      - {series: 'redis_cluster_state{job="holdfast", instance="a"}', values: 0x99}
-      - {series: 'redis_cluster_state{job="holdfast", instance="b"}', values: 1x99}
+      - {series: 'holdfast_serves{job="holdfast", instance="a"}', values: 0x99}
+      - {series: 'holdfast_serves{job="holdfast", instance="b"}', values: 1x99}
       - {series: 'holdfast_cluster_down{job="holdfast", instance="a", reason="no_majority_of_voters_heard"}', values: 1x99}
-      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", address="b:7000"}', values: 0x99}
+      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", id="b"}', values: 0x99}
       - {series: 'holdfast_build_info{job="holdfast", instance="a"}', values: 1x99}
       - {series: 'holdfast_build_info{job="holdfast", instance="b"}', values: 1x99}
     promql_expr_test:
@@ -267,8 +269,8 @@ tests:
   - name: a replica lags
     interval: 5s
     input_series:
-      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", address="b:7000"}', values: 0x99}
-      - {series: 'holdfast_node_info{job="holdfast", instance="b", address="b:7000"}', values: 1 stale}
+      - {series: 'holdfast_replica_in_sync{job="holdfast", instance="a", id="b"}', values: 0x99}
+      - {series: 'holdfast_node_info{job="holdfast", instance="b", id="b"}', values: 1 stale}
       - {series: 'holdfast_machines_that_may_fail{job="holdfast", instance="a"}', values: 0x99}
       - {series: 'redis_cluster_known_nodes{job="holdfast", instance="a"}', values: 6x99}
     promql_expr_test:
@@ -370,3 +372,68 @@ tests:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45s
         exp_samples: []
+  - name: all nodes are gone
+    interval: 5s
+    input_series:
+      - {series: 'up{job="holdfast", instance="a"}', values: 0x999}
+      - {series: 'up{job="holdfast", instance="b"}', values: 0x999}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastAllNodesDown"}', value: 1}]
+  - name: a master hangs, and none takes over
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_hangs{job="holdfast", instance="a"}', values: 1x999}
+      - {series: 'holdfast_master{job="holdfast", instance="a", shard="s"}', values: 1x999}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastNodeHangs"}', value: 1}, {labels: '{alertname="HoldfastSlotsNotServed"}', value: 1}]
+  - name: a master hangs, and does not know that it was replaced
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_hangs{job="holdfast", instance="a"}', values: 1x999}
+      - {series: 'holdfast_master{job="holdfast", instance="a", shard="s"}', values: 1x999}
+      - {series: 'holdfast_hangs{job="holdfast", instance="b"}', values: 0x999}
+      - {series: 'holdfast_master{job="holdfast", instance="b", shard="s"}', values: 1x999}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastNodeHangs"}', value: 1}]
+  - name: a loss by a node that was away for long
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_last_unclean_failover_epoch{job="holdfast", instance="a", shard="s"}', values: 0 stale}
+      - {series: 'holdfast_last_unclean_failover_epoch{job="holdfast", instance="b", shard="s"}', values: _x3 7x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastUncleanFailover"}', value: 1}]
+  - name: a failover with write-ack local
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_log_set_aside_files{job="holdfast", instance="a"}', values: 0 1x99}
+      - {series: 'holdfast_write_ack_local{job="holdfast", instance="a"}', values: 1x999}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastWritesSetAside"}', value: 1}]
+  - name: what is set aside otherwise was never acknowledged
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_log_set_aside_files{job="holdfast", instance="a"}', values: 0 1x99}
+      - {series: 'holdfast_write_ack_local{job="holdfast", instance="a"}', values: 0x999}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: []
+  - name: a start without an end
+    interval: 5s
+    input_series:
+      - {series: 'redis_loading_dump_file{job="holdfast", instance="a"}', values: 1x999}
+      - {series: 'holdfast_build_info{job="holdfast", instance="a"}', values: 1x999}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 11m
+        exp_samples: [{labels: '{alertname="HoldfastStartsSlowly"}', value: 1}]

@@ -7,8 +7,17 @@ groups:
   - name: holdfast
     interval: 5s
     rules:
+      - alert: HoldfastAllNodesDown
+        expr: max by (job) (up{job=~"holdfast.*"}) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} answers"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastallnodesdown
       - alert: HoldfastNodeDown
-        expr: up{job=~"holdfast.*"} == 0
+        expr: |
+          up{job=~"holdfast.*"} == 0
+          unless on (job) ALERTS{alertname="HoldfastAllNodesDown"}
         for: 30s
         labels: {severity: warning}
         annotations:
@@ -17,7 +26,7 @@ groups:
       - alert: HoldfastMajorityLost
         expr: |
           count by (job) (holdfast_cluster_down{reason="no_majority_of_voters_heard"} == 1)
-          unless on (job) redis_cluster_state == 1
+          unless on (job) holdfast_serves == 1
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -26,10 +35,13 @@ groups:
       - alert: HoldfastSlotsNotServed
         expr: |
           (
-            max by (job) (redis_cluster_state) == 0
-            or count by (job) (redis_cluster_slots_assigned - redis_cluster_slots_fail < 16384 and redis_cluster_state == 1 and redis_cluster_known_nodes > 1)
+            max by (job) (holdfast_serves) == 0
+            or count by (job) (redis_cluster_slots_assigned - redis_cluster_slots_fail < 16384 and holdfast_serves == 1)
+            or count by (job) (
+              (holdfast_master == 1 and on (job, instance) holdfast_hangs == 1)
+              unless on (job, shard) (holdfast_master == 1 and on (job, instance) holdfast_hangs == 0)
+            )
           )
-          and on (job) holdfast_build_info
           unless on (job) ALERTS{alertname="HoldfastMajorityLost"}
         for: 30s
         labels: {severity: critical}
@@ -38,22 +50,12 @@ groups:
           runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastslotsnotserved
       - alert: HoldfastSecretsDiffer
         expr: |
-          holdfast_cluster_refused_nodes > 0
-          and (redis_cluster_state == 0 or redis_cluster_known_nodes == 1)
+          holdfast_cluster_refused_nodes > 0 and holdfast_serves == 0
         for: 30s
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} and the other nodes refuse each other"
           runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastsecretsdiffer
-      - alert: HoldfastNodeDoesNotServe
-        expr: |
-          (redis_cluster_state == 0 and on (job) redis_cluster_state == 1 and on (job, instance) holdfast_build_info)
-          unless on (job, instance) ALERTS{alertname=~"Holdfast(SecretsDiffer|NodeHangs|DiskFull|DiskFailed)"}
-        for: 30s
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }} serves nothing, while other nodes do"
-          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastnodedoesnotserve
       - alert: HoldfastNodeHangs
         expr: |
           holdfast_hangs == 1
@@ -77,6 +79,15 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has failed"
           runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastdiskfailed
+      - alert: HoldfastNodeDoesNotServe
+        expr: |
+          (holdfast_serves == 0 and on (job) holdfast_serves == 1)
+          unless on (job, instance) ALERTS{alertname=~"Holdfast(SecretsDiffer|NodeHangs|DiskFull|DiskFailed)"}
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} serves nothing, while other nodes do"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastnodedoesnotserve
       - alert: HoldfastDiskNearlyFull
         expr: |
           holdfast_disk_free_bytes < holdfast_checkpoint_needs_bytes
@@ -130,7 +141,7 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of maxclients"
           runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfasttoomanyclients
       - alert: HoldfastTooFewReplicas
-        expr: holdfast_min_replicas_missing > 0 and holdfast_master == 1
+        expr: holdfast_min_replicas_missing > 0 and on (job, instance) holdfast_master == 1
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -149,15 +160,15 @@ groups:
         expr: |
           (
             holdfast_replica_in_sync == 0
-            unless on (job, address) (max_over_time(holdfast_node_info[6h]) and on (job, instance) ALERTS{alertname=~"Holdfast(NodeDown|SecretsDiffer|NodeDoesNotServe|NodeHangs|DiskFull|DiskFailed)"})
-            unless on (job, instance) redis_cluster_state == 0
+            unless on (job, id) (max_over_time(holdfast_node_info[6h]) and on (job, instance) ALERTS{alertname=~"Holdfast(NodeDown|SecretsDiffer|NodeDoesNotServe|NodeHangs|DiskFull|DiskFailed)"})
+            unless on (job, instance) holdfast_serves == 0
             unless on (job, instance) ALERTS{alertname=~"Holdfast(NodeHangs|DiskFull|DiskFailed)"}
           )
           or (redis_master_link_up == 0 and on (job, instance) redis_cluster_enabled == 0 and on (job, instance) holdfast_build_info)
         for: 40s
         labels: {severity: warning}
         annotations:
-          summary: "Replica {{ or $labels.address $labels.instance }} runs, but is out of sync"
+          summary: "Replica {{ or $labels.address $labels.instance }} is out of sync"
           runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastreplicaoutofsync
       - alert: HoldfastNoMetadataLeader
         expr: |
@@ -178,11 +189,31 @@ groups:
           summary: "{{ $labels.job }} would not survive the loss of one machine"
           runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastnomachinemayfail
       - alert: HoldfastUncleanFailover
-        expr: max by (job, shard) (holdfast_last_unclean_failover_epoch > min_over_time(holdfast_last_unclean_failover_epoch[1h]))
+        expr: |
+          max by (job, shard) (holdfast_last_unclean_failover_epoch)
+          > min by (job, shard) (min_over_time(holdfast_last_unclean_failover_epoch[1h]))
         labels: {severity: critical}
         annotations:
           summary: "Shard {{ $labels.shard }} of {{ $labels.job }} may have lost acknowledged writes"
           runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastuncleanfailover
+      - alert: HoldfastWritesSetAside
+        expr: |
+          (
+            holdfast_log_set_aside_files > min_over_time(holdfast_log_set_aside_files[1h])
+            or holdfast_log_set_aside_files > last_over_time(holdfast_log_set_aside_files[1d] offset 1h)
+          )
+          and holdfast_write_ack_local == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has set writes aside that may have been acknowledged"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastwritessetaside
+      - alert: HoldfastStartsSlowly
+        expr: redis_loading_dump_file == 1 and on (job, instance) holdfast_build_info
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has been loading its data for ten minutes"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfaststartsslowly
       - alert: HoldfastRestartsOften
         expr: changes(redis_start_time_seconds[15m]) > 3 and on (job, instance) holdfast_build_info
         labels: {severity: warning}

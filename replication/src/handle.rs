@@ -33,6 +33,7 @@ use crate::status::Status;
 use crate::status::moves::{MoveName, MoveRequest, SlotMove};
 use crate::status::replication::{CatchUps, MasterLink, ReplicaInfo, SyncState};
 use crate::stream::replicas::Replicas;
+use crate::wire::frame::FrameKind;
 use crate::wire::published::Published;
 use crate::wire::secrets::Secrets;
 
@@ -231,14 +232,14 @@ impl Handle {
 
     // ---- commands for other nodes ----
 
-    /// Connects to another node, so that this node's server can ask that of the other one to run commands.
-    /// The connection belongs to the runtime of the caller.
+    /// Connects to another node, so that this node's server can ask that of the other one for commands or
+    /// figures. The connection belongs to the runtime of the caller.
     ///
     /// # Errors
     /// When the other node does not answer, or is of a version that does not know such connections.
-    pub async fn dial_server(&self, node: NodeId) -> Result<BusConnection, String> {
+    pub async fn dial_server(&self, node: NodeId, kind: FrameKind) -> Result<BusConnection, String> {
         match &self.cluster {
-            Some(cluster) => dial_server(cluster.me.clone(), cluster.book.clone(), node).await,
+            Some(cluster) => dial_server(cluster.me.clone(), cluster.book.clone(), node, kind).await,
             None => Err("this node is in no cluster".to_owned()),
         }
     }

@@ -70,6 +70,11 @@ impl Pause {
         self.released.notify_waiters();
     }
 
+    /// What CLIENT PAUSE holds back at this time (wall clock, ms).
+    pub fn of_clients(&self, now_ms: u64) -> Option<PauseMode> {
+        self.active.lock().client.filter(|&(_, until)| until > now_ms).map(|(mode, _)| mode)
+    }
+
     /// Whether a command may have to wait.
     pub fn is_on(&self) -> bool {
         self.any.load(std::sync::atomic::Ordering::Acquire)

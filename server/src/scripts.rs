@@ -434,6 +434,11 @@ impl Scripts {
         self.running.lock().iter().any(is_stuck)
     }
 
+    /// For how long the oldest running script has run at this time (monotonic, ms); 0 without one.
+    pub fn longest_running_ms(&self, now_ms: u64) -> u64 {
+        self.running.lock().iter().map(|running| now_ms.saturating_sub(running.began_ms)).max().unwrap_or(0)
+    }
+
     /// SCRIPT KILL or FUNCTION KILL: ends all running scripts of that kind that have changed nothing yet.
     ///
     /// # Errors

@@ -124,8 +124,25 @@ fn joined(mut known: OsString, lines: &[String]) -> OsString {
 /// # Errors
 /// When a line cannot be read.
 pub fn options() -> io::Result<Vec<Line>> {
-    let Some(text) = std::env::var_os(ENVIRONMENT) else { return Ok(Vec::new()) };
-    lines(&text)
+    lines(&std::env::var_os(ENVIRONMENT).unwrap_or_default())
+}
+
+/// The options of a node that have an environment variable of their own. Its value is taken as it is, so a
+/// container's secret needs no quoting.
+///
+/// # Errors
+/// When a value is no text.
+pub fn of_variables() -> io::Result<Vec<Line>> {
+    let mut all = Vec::new();
+    for (variable, name) in
+        [("HOLDFAST_REQUIREPASS", "requirepass"), ("HOLDFAST_CLUSTER_SECRET", "cluster-secret")]
+    {
+        let Some(value) = std::env::var_os(variable).filter(|value| !value.is_empty()) else { continue };
+        let value = value.into_string().map_err(|_| io::Error::other(format!("{variable} is not UTF-8")))?;
+        let line = secret_lines(format!("{name} x").as_bytes(), variable).map_err(io::Error::other)?;
+        all.extend(line.into_iter().map(|line| Line { words: vec![name.to_owned(), value.clone()], ..line }));
+    }
+    Ok(all)
 }
 
 /// The password that [`ENVIRONMENT`] contains for this option, if any.

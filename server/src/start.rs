@@ -9,6 +9,7 @@ use std::sync::Arc;
 use holdfast_ids::Zone;
 use holdfast_replication::bus::HoldWrites;
 use holdfast_replication::standalone::STREAM_PORT_OFFSET;
+use holdfast_replication::wire::frame::FrameKind;
 use holdfast_replication::{BusConfig, ServerCallbacks, StandaloneConfig, start_standalone};
 use holdfast_storage::checkpoint::manifest::ManifestError;
 use holdfast_storage::log::{LogConfig, OpenError};
@@ -47,13 +48,16 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
     }
 }
 
-const HELP: &str = "\
+/// The text of `holdfast server --help`.
+pub const HELP: &str = "\
 Usage: holdfast server [CONFIG] [--OPTION VALUE …]
 
 CONFIG is a file in redis.conf's syntax, or - for standard input. Every directive of the file can be an option, and an option
 wins over the file:
 
     holdfast server /etc/holdfast/holdfast.conf --port 7000 --cluster-enabled yes --dir /var/lib/holdfast/7000
+
+Passwords are better given in the environment: HOLDFAST_REQUIREPASS and HOLDFAST_CLUSTER_SECRET.
 
     -h, --help       this text
     -v, --version    the version";
@@ -69,6 +73,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
             return Ok(());
         }
         Invocation::Run { source, mut options } => {
+            options.extend(secrets::of_variables().map_err(|error| error.to_string())?);
             options.extend(secrets::options().map_err(|error| error.to_string())?);
             (source, options)
         }
@@ -224,7 +229,7 @@ fn serve(
     config: SharedConfig,
     users: Arc<Users>,
     snapshot: &Config,
-    shown: &Watched,
+    shown: &Arc<Watched>,
 ) -> Result<(), String> {
     let workers = worker_count(snapshot);
     let tls = Tls::of(snapshot)?;
@@ -247,7 +252,7 @@ fn serve(
             return Err("replicaof directive not allowed in cluster mode: use CLUSTER REPLICATE".into());
         }
         let bus = bus_config(snapshot)?;
-        let callbacks = server_callbacks(&parts, &config, senders.clone());
+        let callbacks = server_callbacks(&parts, &config, senders.clone(), shown.clone());
         let handle = holdfast_replication::start(bus, store.clone(), callbacks);
         cluster = Some(handle.map_err(|error| error.to_string())?);
     } else {
@@ -364,7 +369,9 @@ pub(crate) fn server_callbacks(
     parts: &BusParts,
     config: &SharedConfig,
     workers: Vec<UnboundedSender<Accepted>>,
+    watched: Arc<Watched>,
 ) -> ServerCallbacks {
+    let give_to_worker = listener::accept_nodes(workers);
     let (channels, users, config) = (parts.channels.clone(), parts.users.clone(), config.shared());
     ServerCallbacks {
         hold_writes: hold_writes(&parts.pause),
@@ -372,7 +379,10 @@ pub(crate) fn server_callbacks(
             let hard_bytes = config.load().client_output_buffer_limit.pubsub.hard_bytes;
             channels.deliver(&[&published], hard_bytes);
         }),
-        accept_server: Arc::new(listener::accept_nodes(workers)),
+        accept_server: Arc::new(move |connection| match connection.kind() {
+            FrameKind::Figures => drop(platform::spawn(watched.clone().answer_node(connection))),
+            _ => give_to_worker(connection),
+        }),
         follow_users: Arc::new(move |stored| {
             // A node that has left its cluster keeps the users, rather than letting everybody in.
             if stored.version > 0 {

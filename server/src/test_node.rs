@@ -70,7 +70,7 @@ impl TestNode {
             let bus = start::bus_config(&snapshot).expect("a port for the bus");
             // There is no worker, so connections of other nodes' servers are closed.
             let (worker, _) = mpsc::unbounded_channel();
-            let callbacks = start::server_callbacks(&parts, &config, vec![worker]);
+            let callbacks = start::server_callbacks(&parts, &config, vec![worker], Arc::default());
             let started = holdfast_replication::start(bus, store.clone(), callbacks);
             cluster = Some(started.expect("the bus starts"));
         } else {

@@ -44,6 +44,19 @@ fn an_interrupted_run_is_completed_and_a_cluster_is_never_changed() {
 }
 
 #[test]
+fn a_node_with_keys_is_refused_before_anything_changes() {
+    let cluster = ClusterUnderTest::lone_nodes(SUITE, "keys", 2, &["--cluster-require-full-coverage", "no"]);
+    assert!(cluster.ask(0, &["CLUSTER", "ADDSLOTSRANGE", "0", "8191"]).is_ok());
+    cluster.wait_until("a write", PATIENCE, || {
+        Some(cluster.ask(0, &["SET", "b", "1"])).filter(|reply| !reply.is_ok()).map(|reply| reply.to_string())
+    });
+    let text = tool("create", &[cluster.addresses(), vec!["--replicas=0".to_owned()]].concat())
+        .expect_err("it has a key");
+    assert!(text.contains("has keys"), "{text}");
+    assert!(cluster.ask(1, &["CLUSTER", "INFO"]).text().contains("cluster_known_nodes:1"));
+}
+
+#[test]
 fn a_replica_can_be_reset_and_added_in_the_moment_after_it_was_forgotten() {
     let cluster = ClusterUnderTest::lone_nodes(SUITE, "forgotten", 2, &[]);
     tool("create", &cluster.addresses()).expect("a master and its replica");

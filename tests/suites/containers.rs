@@ -13,7 +13,7 @@ use holdfast_tests::{peers, ports, web};
 use serde_json::Value;
 
 const IMAGE: &str = "localhost/holdfast:1.0.0";
-const PASSWORD: &str = "a password for tests";
+const PASSWORD: &str = r#"a 'pass"word \n for tests\"#;
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
 /// In all shards.
 const KEYS: usize = 20;
@@ -167,11 +167,18 @@ fn compose(podman: &Podman) {
 }
 
 /// The objects of the chart, for the release `shop` in the namespace `default`.
-fn chart(podman: &Podman, helm: &str, values: &str) -> Vec<Value> {
+fn chart(podman: &Podman, helm: &str, option: &str, values: &str) -> Vec<Value> {
     let values = format!("--set=image=localhost/holdfast,{values}");
     podman.run(&[helm, "lint", "--strict", "configs/helm/holdfast", &values]);
-    let text =
-        podman.run(&[helm, "template", "shop", "configs/helm/holdfast", "--namespace=default", &values]);
+    let text = podman.run(&[
+        helm,
+        "template",
+        "shop",
+        "configs/helm/holdfast",
+        "--namespace=default",
+        option,
+        &values,
+    ]);
     // podman-compose has brought the reader of YAML.
     let to_json = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.argv[1]))))";
     serde_json::from_str(&podman.run(&["/usr/bin/python3", "-c", to_json, &text])).expect("it is JSON")
@@ -202,7 +209,7 @@ fn container_of(object: &Value, fields: &[(&str, &str)]) -> Vec<String> {
 }
 
 fn pods(podman: &Podman, helm: &str) {
-    let objects = chart(podman, helm, "tlsSecret=tls,environmentSecret=aws");
+    let objects = chart(podman, helm, "--is-upgrade=false", "tlsSecret=tls,environmentSecret=aws");
     let of_kind =
         |kind: &str| objects.iter().find(|object| object["kind"] == kind).expect("it is in the chart");
     assert_eq!(of_kind("PodDisruptionBudget")["spec"]["maxUnavailable"], 1);
@@ -245,6 +252,15 @@ fn pods(podman: &Podman, helm: &str) {
     start_all([101, 102, 103, 104, 105, 106]);
     let created = run("--rm", &[], container_of(of_kind("Job"), &[]));
     assert!(created.contains("any 1 machine may fail"), "{created}");
+    // The check before an upgrade comes without TLS, although the nodes announce their ports for it.
+    let upgrade = chart(podman, helm, "--is-upgrade", "tlsSecret=tls");
+    let check = upgrade.iter().find(|object| object["kind"] == "Job").expect("it is in the chart");
+    let checked = podman.try_run(
+        &[&["podman", "run", "--rm", "--network=pods"].map(str::to_owned), &container_of(check, &[])[..]]
+            .concat(),
+    );
+    let checked = checked.expect_err("the test's certificate ends in two days");
+    assert!(checked.starts_with("PROBLEM  6 things need attention; all slots are served"), "{checked}");
     // First no node is where one was, then each is where another one was.
     for hosts in [[111, 112, 113, 114, 115, 116], [112, 113, 114, 115, 116, 111]] {
         replace_all(podman, &names, || {
@@ -264,7 +280,7 @@ fn all_containers_are_replaced_at_once_and_serve_their_data_at_new_addresses() {
         return skip_test(why);
     }
     let podman = Podman::with_image(Path::new(env!("CARGO_TARGET_TMPDIR")).join("containers"));
-    chart(&podman, &helm, "replicas=2");
+    chart(&podman, &helm, "--is-upgrade=false", "replicas=2");
     compose(&podman);
     podman.remove_all();
     pods(&podman, &helm);

@@ -15,6 +15,8 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use holdfast_tests::cluster::{PATIENCE, text_of, wait_for};
+use holdfast_tests::ports::free_port;
+use holdfast_tests::process::Node;
 use holdfast_tests::skip::skip_test;
 use holdfast_tests::web::{self, get};
 
@@ -42,7 +44,11 @@ fn wait_for_readiness(port: u16, status: u16, text: &str) {
 #[test]
 fn metrics_and_health_checks_follow_the_loss_of_one_machine_and_of_two() {
     let Watched { mut cluster, ports } = Watched::formed("machines", &[]);
-    let in_sync = format!("holdfast_replica_in_sync{{address=\"{}\"}}", cluster.nodes[4].address());
+    let in_sync = format!(
+        "holdfast_replica_in_sync{{id=\"{}\",address=\"{}\"}}",
+        &cluster.id(4)[..8],
+        cluster.nodes[4].address()
+    );
     let (spare, waits) = ("holdfast_machines_that_may_fail", "holdfast_write_waits_for{what=\"replicas\"}");
     wait_for_metrics(
         ports[0],
@@ -50,7 +56,9 @@ fn metrics_and_health_checks_follow_the_loss_of_one_machine_and_of_two() {
     );
     ports.iter().for_each(|&port| wait_for_readiness(port, 200, "ok"));
     [1, 4].into_iter().for_each(|node| cluster.kill9(node));
-    wait_for_metrics(ports[5], &[("holdfast_master", 1.0)]);
+    let leads =
+        format!("holdfast_master{{shard=\"{}\"}}", &cluster.ask(5, &["CLUSTER", "MYSHARDID"]).text()[..8]);
+    wait_for_metrics(ports[5], &[(&leads, 1.0)]);
     let on_disk = "holdfast_write_waits_for{what=\"own_disk\"}";
     wait_for_metrics(
         ports[0],
@@ -61,6 +69,42 @@ fn metrics_and_health_checks_follow_the_loss_of_one_machine_and_of_two() {
     wait_for_readiness(ports[0], 503, "waiting for a majority");
     assert_eq!(get(ports[0], "/healthz").0, 200, "a restart would not help");
     wait_for_metrics(ports[0], &[("holdfast_cluster_down{reason=\"no_majority_of_voters_heard\"}", 1.0)]);
+}
+
+#[test]
+fn a_node_that_would_answer_clients_with_nothing_is_not_ready() {
+    let nowhere = free_port().to_string();
+    let empty = ["--cluster-enabled", "yes", "--cluster-require-full-coverage", "no"];
+    let cases: [(&str, &[&str], &str); 2] = [
+        ("empty", &empty, "in no cluster"),
+        ("orphan", &["--replicaof", "127.0.0.1", &nowhere], "waits for its master"),
+    ];
+    for (name, options, why) in cases {
+        let (mut node, port) = (Node::new(SUITE.binary, &watched::folder(name), options), free_port());
+        node.add_options(&["--metrics-port", &port.to_string()]);
+        node.start();
+        wait_for_readiness(port, 503, why);
+    }
+}
+
+#[test]
+fn the_page_asks_without_a_command_and_sees_what_holds_clients_up() {
+    let Watched { cluster, ports } = Watched::formed("asking", &["--io-threads", "2"]);
+    let wait_for_state = |wanted: &str| {
+        wait_for(wanted, PATIENCE, || {
+            Some(get(ports[0], "/state.json").1).filter(|state| !state.contains(wanted))
+        });
+    };
+    let mut client = cluster.client(1);
+    assert!(client.call(&["CONFIG", "RESETSTAT"]).is_ok());
+    wait_for_state("\"verdict\":\"OK\"");
+    assert!(!client.call(&["INFO", "commandstats"]).text().contains("cmdstat_info"));
+    client.send(&["EVAL", "while true do end", "0"]).expect("it is sent");
+    wait_for_state("BUSY: a script has run");
+    cluster.ask(1, &["SCRIPT", "KILL"]);
+    client.read().expect("the script ends");
+    assert!(client.call(&["CLIENT", "PAUSE", "600000", "ALL"]).is_ok());
+    wait_for_state("PAUSED: all commands wait");
 }
 
 #[test]

@@ -79,7 +79,7 @@ enum Verb {
     #[command(hide = true)]
     WriteManuals { folder: PathBuf },
     /// Run one node: server [CONFIG] [--OPTION VALUE …]
-    #[command(disable_help_flag = true)]
+    #[command(disable_help_flag = true, long_about = holdfast_server::start::HELP)]
     Server {
         /// A configuration file, and directives as options.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

@@ -1,10 +1,11 @@
 //! Connections to nodes over their data ports.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
+use holdfast_replication::standalone::STREAM_PORT_OFFSET;
 use holdfast_server::health::node_line::parse_fields;
 pub use holdfast_server::health::node_line::{NodeLine, address_text, parse_nodes};
 use holdfast_server::secrets;
@@ -29,6 +30,8 @@ pub fn parse_address(address: &str) -> Result<(String, u16)> {
 pub struct NodeClient {
     connection: redis::Connection,
     host: String,
+    port: u16,
+    uses_tls: bool,
     /// `host:port`, for messages.
     pub address: String,
 }
@@ -54,7 +57,8 @@ impl NodeClient {
         })?;
         connection.set_read_timeout(Some(timeout))?;
         connection.set_write_timeout(Some(timeout))?;
-        let mut client = Self { connection, host: host.to_owned(), address };
+        let mut client =
+            Self { connection, host: host.to_owned(), port, uses_tls: login.uses_tls(), address };
         match login.auth_command().map(|words| client.call::<()>(&words)) {
             // While a first password is being set, some nodes have none yet.
             Some(Err(error)) if !error.to_string().contains("without any password configured") => Err(error),
@@ -67,7 +71,7 @@ impl NodeClient {
     /// # Errors
     /// As [`Self::connect`].
     pub fn connect_again(&self, login: &Login) -> Result<Self> {
-        Self::connect(&self.host, parse_address(&self.address)?.1, login)
+        Self::connect(&self.host, self.port, login)
     }
 
     /// Sets how long each answer may take.
@@ -130,7 +134,7 @@ impl NodeClient {
         Ok(self.fields(&["INFO", "cluster"])?.get("cluster_enabled").is_some_and(|enabled| enabled == "1"))
     }
 
-    /// All nodes of the cluster, as this node knows them.
+    /// All nodes of the cluster, as this node knows them, at addresses that can be reached as this node was.
     ///
     /// # Errors
     /// As [`Self::call`].
@@ -139,6 +143,25 @@ impl NodeClient {
         // A node that no other node has met yet does not know its own address.
         for node in nodes.iter_mut().filter(|node| node.host.is_empty()) {
             node.host.clone_from(&self.host);
+        }
+        // Who has come by a name under TLS has certificates for names.
+        if self.uses_tls && self.host.parse::<IpAddr>().is_err() {
+            nodes
+                .iter_mut()
+                .filter(|node| !node.hostname.is_empty())
+                .for_each(|node| node.host.clone_from(&node.hostname));
+        }
+        // With `tls-cluster yes` nodes announce only their ports for TLS. The bus is above the other one.
+        let plain_port = |node: &NodeLine| node.bus_port.saturating_sub(STREAM_PORT_OFFSET);
+        let is_other_port =
+            |node: &NodeLine| node.has("myself") && node.port != self.port && plain_port(node) == self.port;
+        if !self.uses_tls
+            && nodes.iter().any(is_other_port)
+            && self
+                .call::<BTreeMap<String, String>>(&["CONFIG", "GET", "tls-cluster"])
+                .is_ok_and(|set| set.values().any(|value| value == "yes"))
+        {
+            nodes.iter_mut().for_each(|node| node.port = plain_port(node));
         }
         Ok(nodes)
     }
@@ -191,4 +214,46 @@ fn to_text(words: &[&str]) -> String {
     let hidden = secrets::password_positions(&bytes);
     let words = words.iter().enumerate().filter(|(index, _)| !hidden.contains(index));
     words.map(|(_, word)| *word).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_of_both_families_are_read_and_written() {
+        for (text, host) in
+            [("127.0.0.1:7000", "127.0.0.1"), ("[::1]:7000", "::1"), ("a.example:7000", "a.example")]
+        {
+            assert_eq!(parse_address(text).unwrap(), (host.to_owned(), 7000));
+            assert_eq!(address_text(host, 7000), text);
+        }
+        assert!(parse_address("7000").is_err() && parse_address("a:b").is_err());
+        let line = "07c3 ::1:7000@17000 myself,master - 0 0 4 connected 0-16383";
+        assert_eq!(parse_nodes(line)[0].host, "::1");
+    }
+
+    /// A server that answers every command with this text.
+    fn answering(listener: std::net::TcpListener, text: &'static str) {
+        use std::io::{Read as _, Write as _};
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let mut command = [0; 1024];
+                while stream.read(&mut command).is_ok_and(|length| length > 0) {
+                    stream.write_all(format!("${}\r\n{text}\r\n", text.len()).as_bytes()).unwrap();
+                }
+            }
+        });
+    }
+
+    #[test]
+    fn a_node_that_has_met_no_other_gets_the_address_at_which_it_was_asked() {
+        for host in ["127.0.0.1", "::1"] {
+            let Ok(listener) = std::net::TcpListener::bind((host, 0)) else { continue };
+            let port = listener.local_addr().unwrap().port();
+            answering(listener, "07c3 :7000@17000 myself,master - 0 0 4 connected 0-16383");
+            let nodes = NodeClient::connect(host, port, &Login::default()).unwrap().cluster_nodes().unwrap();
+            assert_eq!((nodes[0].host.as_str(), nodes[0].port), (host, 7000));
+        }
+    }
 }

@@ -5,12 +5,12 @@ image: ""
 # upgrade or a new installation replaced would lock the nodes out of each other.
 secret: holdfast
 
-# masters x (1 + replicas) pods. The cluster is made at the installation. Raising the numbers later only starts empty pods, for
-# `holdfast cluster add`. Before you lower them, drain and remove the last pods.
+# masters x (1 + replicas) pods. The cluster is made at the installation. Raising the numbers later only starts empty pods. They are
+# not ready until `holdfast cluster add`. Before you lower them, drain and remove the last pods.
 masters: 3
 replicas: 1
 
-# Each pod's volume. It outlives the pod, and the release.
+# Each pod's volume. It outlives the pod, and the release. Kubernetes refuses to change these later: enlarge the claims themselves.
 storage:
   size: 20Gi
   className: ""

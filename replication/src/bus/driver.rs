@@ -274,7 +274,9 @@ impl Driver {
             ConnectionEvent::Connected { kind: FrameKind::Messages, connection, .. } => {
                 self.services.receive_messages(*connection);
             }
-            ConnectionEvent::Connected { kind: FrameKind::Commands, connection, .. } => {
+            ConnectionEvent::Connected {
+                kind: FrameKind::Commands | FrameKind::Figures, connection, ..
+            } => {
                 (self.services.accept_server)(*connection);
             }
             ConnectionEvent::Connected { kind: FrameKind::SlotTransfer, connection, .. } => {

@@ -135,9 +135,10 @@ pub async fn dial_server(
     me: SharedIdentity,
     members: AddressBook,
     node: NodeId,
+    kind: FrameKind,
 ) -> Result<BusConnection, String> {
     let address = members.bus_of(node).ok_or("its address is not known")?;
-    match connect::connect(&me.identity(), address, FrameKind::Commands, Some(node)).await {
+    match connect::connect(&me.identity(), address, kind, Some(node)).await {
         Ok((connection, _)) => Ok(connection),
         Err(error) => Err(error.to_string()),
     }

@@ -58,10 +58,13 @@ pub enum FrameKind {
     /// Commands that one node's server asks another's to run, and their replies: each frame has requests in
     /// the Redis protocol, or the replies to all requests of one frame.
     Commands,
+    /// What a node says of itself, for the page of another one: each frame of the node that dials is a
+    /// question, and is answered by the text of INFO and CLUSTER INFO.
+    Figures,
 }
 
 impl FrameKind {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Hello,
         Self::Gossip,
         Self::Metadata,
@@ -69,6 +72,7 @@ impl FrameKind {
         Self::SlotTransfer,
         Self::Messages,
         Self::Commands,
+        Self::Figures,
     ];
 
     /// Its number on the wire.
@@ -81,6 +85,7 @@ impl FrameKind {
             Self::SlotTransfer => 5,
             Self::Messages => 6,
             Self::Commands => 7,
+            Self::Figures => 8,
         }
     }
 
@@ -93,7 +98,7 @@ impl FrameKind {
     pub const fn body_max(self) -> usize {
         match self {
             Self::Hello => 1 << 10,
-            Self::Gossip => 1 << 20,
+            Self::Gossip | Self::Figures => 1 << 20,
             Self::Metadata => 64 << 20,
             Self::LogStream | Self::SlotTransfer | Self::Messages | Self::Commands => 1 << 30,
         }

@@ -13,6 +13,7 @@ use crate::commands::info_replication;
 use crate::commands::memory::MemoryFigures;
 use crate::config::AppendFsync;
 use crate::node::Node;
+use crate::pause::PauseMode;
 use crate::platform;
 use crate::pubsub::SubscriptionKind;
 use crate::scripts::LuaMemory;
@@ -158,6 +159,12 @@ fn clients(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "total_watched_keys": keys.watched_keys,
         "total_blocking_keys": keys.awaited_keys,
         "total_blocking_keys_on_nokey": keys.keys_with_awaited_deletion,
+        "paused_actions": match node.pause.of_clients(platform::wall_clock_ms()) {
+            None => "none",
+            Some(PauseMode::Writes) => "write",
+            Some(PauseMode::All) => "all",
+        },
+        "longest_running_script_ms": node.scripts.longest_running_ms(platform::monotonic_ms()),
     );
 }
 

@@ -29,6 +29,8 @@ pub struct NodeLine {
     pub id: String,
     /// The host at which clients reach it.
     pub host: String,
+    /// Its `cluster-announce-hostname`, or empty.
+    pub hostname: String,
     /// Its data port.
     pub port: u16,
     /// The port of its bus.
@@ -47,6 +49,11 @@ impl NodeLine {
     /// Where clients reach it, as `host:port`.
     pub fn address(&self) -> String {
         address_text(&self.host, self.port)
+    }
+
+    /// Whether `host:port` names this node, by its address or by its host name.
+    pub fn is_at(&self, address: &str) -> bool {
+        address == self.address() || address == address_text(&self.hostname, self.port)
     }
 
     /// Whether the node has this flag.
@@ -83,6 +90,7 @@ fn parse_node(line: &str) -> Option<NodeLine> {
         id: (*id).to_owned(),
         host: host.to_owned(),
         port: port.parse().ok()?,
+        hostname: bus.split(',').nth(1).unwrap_or_default().to_owned(),
         bus_port: bus.split(',').next()?.parse().ok()?,
         flags: flags.split(',').map(str::to_owned).collect(),
         master: (*master != "-").then(|| (*master).to_owned()),
@@ -102,42 +110,6 @@ mod tests {
         let node = &parse_nodes(line)[0];
         assert_eq!((node.host.as_str(), node.port, node.slot_count()), ("127.0.0.1", 7000, 5462));
         assert!(node.has("myself") && node.master.is_none());
-    }
-
-    #[test]
-    fn addresses_of_both_families_are_read_and_written() {
-        for (text, host) in
-            [("127.0.0.1:7000", "127.0.0.1"), ("[::1]:7000", "::1"), ("a.example:7000", "a.example")]
-        {
-            assert_eq!(parse_address(text).unwrap(), (host.to_owned(), 7000));
-            assert_eq!(address_text(host, 7000), text);
-        }
-        assert!(parse_address("7000").is_err() && parse_address("a:b").is_err());
-        let line = "07c3 ::1:7000@17000 myself,master - 0 0 4 connected 0-16383";
-        assert_eq!(parse_nodes(line)[0].host, "::1");
-    }
-
-    /// A server that answers every command with this text.
-    fn answering(listener: std::net::TcpListener, text: &'static str) {
-        use std::io::{Read as _, Write as _};
-        std::thread::spawn(move || {
-            for mut stream in listener.incoming().flatten() {
-                let mut command = [0; 1024];
-                while stream.read(&mut command).is_ok_and(|length| length > 0) {
-                    stream.write_all(format!("${}\r\n{text}\r\n", text.len()).as_bytes()).unwrap();
-                }
-            }
-        });
-    }
-
-    #[test]
-    fn a_node_that_has_met_no_other_gets_the_address_at_which_it_was_asked() {
-        for host in ["127.0.0.1", "::1"] {
-            let Ok(listener) = std::net::TcpListener::bind((host, 0)) else { continue };
-            let port = listener.local_addr().unwrap().port();
-            answering(listener, "07c3 :7000@17000 myself,master - 0 0 4 connected 0-16383");
-            let nodes = NodeClient::connect(host, port, &Login::default()).unwrap().cluster_nodes().unwrap();
-            assert_eq!((nodes[0].host.as_str(), nodes[0].port), (host, 7000));
-        }
+        assert!(node.is_at("host:7000") && node.is_at("127.0.0.1:7000") && node.bus_port == 17000);
     }
 }

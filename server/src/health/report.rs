@@ -13,6 +13,15 @@ pub const TOO_FEW_REPLICAS: &str = "TAKES NO WRITES: too few replicas";
 /// State of a node that runs and refuses the password.
 pub const OTHER_PASSWORD: &str = "other password";
 
+/// State of a node that its shard hears, and the asking node does not.
+pub const CUT_OFF: &str = "CUT OFF from this node; its shard hears it";
+/// State of a node at whose address another one answers.
+pub const ANOTHER_NODE: &str = "GONE: another node has its address";
+/// State of a node that runs, and does not give its figures.
+pub const HANGS: &str = "HANGS: probably its disk";
+/// The field that such a node gives in place of its INFO.
+pub const HANGS_FIELD: &str = "info_hangs";
+
 /// One node.
 #[derive(Serialize, Default, Debug)]
 pub struct Node {

@@ -2,8 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_ids::Cause;
+
 use super::placement;
-use super::report::{LACKS_WRITES, NOT_PROMOTED, Node, Problem, Shard, TOO_FEW_REPLICAS, human_bytes};
+use super::report::{
+    ANOTHER_NODE, CUT_OFF, HANGS, LACKS_WRITES, NOT_PROMOTED, Node, Problem, Shard, TOO_FEW_REPLICAS,
+    human_bytes,
+};
 use crate::time::utc;
 
 /// Memory is a problem from this part of `maxmemory` on, where writes are refused when it is full. Percent.
@@ -51,7 +56,9 @@ pub fn machines_that_may_fail(nodes: &[Node], shards: &[Shard]) -> usize {
 
 /// Everything that needs attention. `now_s` is the time, in seconds since 1970.
 pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
-    let of_nodes = nodes.iter().flat_map(|node| {
+    // Causes first: what the living nodes say may follow from the dead ones.
+    let (living, dead): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.is_alive);
+    let of_nodes = dead.into_iter().chain(living).flat_map(|node| {
         let found = [
             state(node, nodes),
             vote(node),
@@ -79,6 +86,7 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
         return None;
     }
     let begins = |text: &str| node.state.starts_with(text);
+    let is_down = |cause: Cause| node.state.strip_prefix("DOWN: ") == Some(cause.name());
     let remedy = match () {
         () if node.state == LACKS_WRITES => {
             // The command is refused for a member that has less than another one.
@@ -90,7 +98,26 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
             );
             return Some((node.state.clone(), way_out));
         }
-        () if begins("FAILED: most") => "look at the network between the nodes, and at its log",
+        () if begins(ANOTHER_NODE) => {
+            let way_out = format!(
+                "bring its directory back; if that is lost: CLUSTER FORGET {}, then holdfast cluster add",
+                node.id
+            );
+            return Some((node.state.clone(), way_out));
+        }
+        () if node.state == HANGS => "bring its disk back; a replica in sync takes over by itself",
+        () if begins("PAUSED") => "wait for the end of CLIENT PAUSE, or on it: CLIENT UNPAUSE",
+        () if begins("BUSY") => "wait, or on it: SCRIPT KILL",
+        () if is_down(Cause::SlotUnassigned) && nodes.len() == 1 => {
+            "it is in no cluster: holdfast cluster create, or add it to one: holdfast cluster add"
+        }
+        () if is_down(Cause::SlotUnassigned) => "give the slots a master: CLUSTER ADDSLOTSRANGE",
+        () if begins("DOWN") && nodes.iter().all(|node| node.is_alive) => {
+            "if it lasts, look at its log, its cluster-secret and the network between the nodes"
+        }
+        () if begins("FAILED: most") || begins(CUT_OFF) => {
+            "look at the network between the nodes, and at its log"
+        }
         () if !node.is_alive => "start it; if its disk or machine is lost, replace it",
         () if node.state == TOO_FEW_REPLICAS => "start or add replicas, or lower min-replicas-to-write",
         () if node.state == NOT_PROMOTED => "start its master, or on it: CLUSTER FAILOVER FORCE",

@@ -8,7 +8,8 @@ use serde::Serialize;
 
 use super::node_line::{Fields, NodeLine, parse_parts};
 use super::report::{
-    Archive, Figures, LACKS_WRITES, NOT_PROMOTED, Node, OTHER_PASSWORD, Problem, Shard, TOO_FEW_REPLICAS,
+    ANOTHER_NODE, Archive, CUT_OFF, Figures, HANGS, HANGS_FIELD, LACKS_WRITES, NOT_PROMOTED, Node,
+    OTHER_PASSWORD, Problem, Shard, TOO_FEW_REPLICAS,
 };
 use super::safety;
 use crate::platform;
@@ -17,8 +18,8 @@ use crate::platform;
 pub const WILL_TAKE_OVER: &str = "master gone: WILL TAKE OVER";
 /// State of a replica that lacks its shard's newest writes and has no master.
 pub const OUT_OF_SYNC: &str = "master gone: OUT OF SYNC";
-/// State of a node at whose address another one answers.
-const ANOTHER_NODE: &str = "GONE: another node has its address";
+/// A script that has run for this time is a problem: the clients of its slots wait for it.
+const SCRIPT_MS_MAX: u64 = 2000;
 
 /// Why there is no report of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,6 +28,8 @@ pub enum NoAnswer {
     Silent,
     /// It runs, and refuses the password.
     OtherPassword,
+    /// It cannot be reached from here, but other nodes hear it.
+    CutOff,
     /// Another node answers at its address.
     AnotherNode,
 }
@@ -103,7 +106,7 @@ impl ClusterState {
         // A node that has another password runs: passwords are changed on one node after the other.
         let is_alive = |(line, answer): &(&NodeLine, &Answer)| match answer {
             Ok(_) => true,
-            Err(error) => *error == NoAnswer::OtherPassword && !line.has("fail"),
+            Err(error) => matches!(error, NoAnswer::OtherPassword | NoAnswer::CutOff) && !line.has("fail"),
         };
         let alive: BTreeSet<&str> =
             lines.iter().zip(&answers).filter(is_alive).map(|(line, _)| line.id.as_str()).collect();
@@ -175,7 +178,10 @@ impl ClusterState {
         };
         let serving = || lines.iter().filter(|line| !line.slots.is_empty());
         let unserved = (slots_assigned < 16_384).then(|| info.get("cluster_down_reason").cloned()).flatten();
-        let down_reason = undecided().or_else(|| serving().find_map(down)).or_else(silent).or(unserved);
+        let hanging = nodes.iter().find(|node| node.state == HANGS && !node.slots.is_empty());
+        let hanging = hanging.map(|node| format!("the master of {} hangs", node.slots.join(" ")));
+        let down_reason =
+            undecided().or_else(|| serving().find_map(down)).or_else(silent).or(hanging).or(unserved);
         let now_s = platform::wall_clock_ms() / 1000;
         let problems = safety::problems(&nodes, now_s);
         let shards = safety::shards(&nodes);
@@ -204,7 +210,7 @@ fn node(
     report: Option<&Fields>,
     has_majority: bool,
 ) -> Node {
-    let own = answer.as_ref().ok();
+    let own = answer.as_ref().ok().filter(|own| !own.contains_key(HANGS_FIELD));
     let number = |name: &str| own?.get(name)?.parse::<u64>().ok();
     let written_lsn = number("log_written_lsn");
     let master = line.master.as_ref().and_then(|id| all.get(id));
@@ -213,10 +219,12 @@ fn node(
     let (state, is_well) = match answer {
         Err(error) => {
             let out_of_sync = report.and_then(out_of_sync_reason);
-            let is_well = alive.contains(line.id.as_str()) && out_of_sync.is_none();
+            let is_well =
+                alive.contains(line.id.as_str()) && out_of_sync.is_none() && *error != NoAnswer::CutOff;
             let why = out_of_sync.map(|why| format!("; {why}")).unwrap_or_default();
             (state_without_answer(line, error) + &why, is_well)
         }
+        Ok(own) if own.contains_key(HANGS_FIELD) => (HANGS.to_owned(), false),
         Ok(own) => {
             let master_is_alive = line.master.as_ref().is_some_and(|id| alive.contains(id.as_str()));
             match master {
@@ -298,6 +306,7 @@ fn state_without_answer(line: &NodeLine, error: &NoAnswer) -> String {
     match () {
         () if *error == NoAnswer::AnotherNode => ANOTHER_NODE.to_owned(),
         () if line.has("fail") => "FAILED".to_owned(),
+        () if *error == NoAnswer::CutOff => CUT_OFF.to_owned(),
         () if *error == NoAnswer::OtherPassword => OTHER_PASSWORD.to_owned(),
         () => "NO ANSWER".to_owned(),
     }
@@ -345,6 +354,18 @@ fn state_of_answering_node(
         return ("FAILED: most voters do not hear it".to_owned(), false);
     }
     if line.master.is_none() {
+        if let Some(held) = get("paused_actions").filter(|held| *held != "none") {
+            return (
+                format!("PAUSED: {}", if held == "all" { "all commands wait" } else { "writes wait" }),
+                false,
+            );
+        }
+        if let Some(ms) = get("longest_running_script_ms")
+            .and_then(|ms| ms.parse::<u64>().ok())
+            .filter(|ms| *ms > SCRIPT_MS_MAX)
+        {
+            return (format!("BUSY: a script has run for {} s", ms / 1000), false);
+        }
         if !line.slots.is_empty() && get("min_replicas_missing").is_some_and(|count| count != "0") {
             return (TOO_FEW_REPLICAS.to_owned(), false);
         }
@@ -420,14 +441,29 @@ mod tests {
         let is_well = |more: &str| states(Some(&format!("{master} {more}")), Some(replica)).2;
         let full = "used_memory:200 maxmemory:100 maxmemory_policy:volatile-lru db0:keys=5,expires=";
         assert!(is_well("cluster_can_vote:1 min_replicas_missing:0") && is_well(&format!("{full}1")));
-        for trouble in
-            ["cluster_can_vote:0", "min_replicas_missing:1", "filled_from:a:1", &format!("{full}0")]
-        {
+        assert!(is_well("paused_actions:none longest_running_script_ms:30"));
+        for trouble in [
+            "paused_actions:write",
+            "longest_running_script_ms:2500",
+            "info_hangs:1",
+            "cluster_can_vote:0",
+            "min_replicas_missing:1",
+            "filled_from:a:1",
+            &format!("{full}0"),
+        ] {
             assert!(!is_well(trouble), "{trouble}");
         }
         let barred = parse_nodes(&NODES.replace("slave", "slave,nofailover"));
         let answers = vec![Err(NoAnswer::Silent), Ok(fields(replica))];
         assert_eq!(ClusterState::of(&Fields::new(), barred, answers).nodes[1].state, NOT_PROMOTED);
+    }
+
+    #[test]
+    fn a_master_that_only_the_asking_node_misses_is_not_called_dead() {
+        let answers = vec![Err(NoAnswer::CutOff), Ok(fields("master_link_status:up in_sync:1"))];
+        let cluster = ClusterState::of(&Fields::new(), parse_nodes(NODES), answers);
+        assert_eq!((cluster.down_reason, cluster.problems.len()), (None, 1));
+        assert_eq!([&*cluster.nodes[0].state, &cluster.nodes[1].state], [CUT_OFF, "in sync"]);
     }
 
     #[test]

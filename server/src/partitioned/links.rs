@@ -13,7 +13,7 @@ use std::sync::Arc;
 use holdfast_ids::NodeId;
 use holdfast_replication::Handle;
 use holdfast_replication::links::connect::BusConnection;
-use holdfast_replication::wire::frame::FrameError;
+use holdfast_replication::wire::frame::{FrameError, FrameKind};
 use holdfast_replication::wire::frame_io::{FrameReader, FrameWriter};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, oneshot};
@@ -148,7 +148,7 @@ impl End {
 /// a master.
 async fn run(node: Arc<Node>, to: NodeId, mut queued: mpsc::UnboundedReceiver<Batch>) {
     let Some(cluster) = &node.cluster else { return };
-    let BusConnection { reader, writer, .. } = match cluster.dial_server(to).await {
+    let BusConnection { reader, writer, .. } = match cluster.dial_server(to, FrameKind::Commands).await {
         Ok(connection) => connection,
         Err(error) => return tracing::debug!(%to, error, "no connection to a master with parts"),
     };

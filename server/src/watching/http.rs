@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,8 +18,9 @@ use tokio::task::{JoinHandle, LocalSet, spawn_local};
 use super::watched::{Reply, Watched};
 use crate::platform::{self, Bound, TcpStream};
 
-/// Connections to one address. For one more the oldest is closed: idle ones must not keep a health check out.
-const CONNECTIONS_MAX: usize = 32;
+/// Connections to one address. For one more, the oldest of the host that has most is closed: idle ones must
+/// not keep a health check out.
+const CONNECTIONS_MAX: usize = 64;
 /// The longest head of a request.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 /// A connection carries one request, and is closed after this time at the latest.
@@ -41,20 +43,22 @@ async fn accept(listener: Bound, watched: Arc<Watched>) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "metrics-port accepts no connections"),
     };
-    let mut connections: VecDeque<JoinHandle<()>> = VecDeque::new();
+    let mut connections: VecDeque<(IpAddr, JoinHandle<()>)> = VecDeque::new();
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
+        let Ok((stream, from)) = listener.accept().await else {
             // Probably there are no file descriptors left, which the clients' port logs.
             platform::sleep_ms(100).await;
             continue;
         };
-        connections.retain(|connection| !connection.is_finished());
+        connections.retain(|(_, connection)| !connection.is_finished());
+        let of_host = |at: &usize| connections.iter().filter(|(host, _)| *host == connections[*at].0).count();
         if connections.len() >= CONNECTIONS_MAX
-            && let Some(oldest) = connections.pop_front()
+            && let Some(at) = (0..connections.len()).rev().max_by_key(of_host)
+            && let Some((_, oldest)) = connections.remove(at)
         {
             oldest.abort();
         }
-        connections.push_back(spawn_local(answer(stream, watched.clone())));
+        connections.push_back((from.ip(), spawn_local(answer(stream, watched.clone()))));
         // The closed connection gives its descriptor back, and those with a request have their turn.
         tokio::task::yield_now().await;
     }

@@ -12,11 +12,11 @@ use holdfast_replication::{Handle, LinkState, OwnPart};
 use holdfast_storage::log::LogHealth;
 
 use self::families::Families;
-use super::own;
 use crate::command_table::RowNumber;
-use crate::commands::cluster::show::range_text;
+use crate::commands::cluster::show::{self, range_text};
+use crate::commands::info;
 use crate::config::WriteAck;
-use crate::health::node_line::Fields;
+use crate::health::node_line::{Fields, parse_fields};
 use crate::health::{report, safety, state};
 use crate::node::Node;
 
@@ -24,23 +24,43 @@ use crate::node::Node;
 const ERROR_CODES: &str = "ASK BUSY BUSYGROUP BUSYKEY CLUSTERDOWN CROSSSLOT ERR EXECABORT LOADING MASTERDOWN MISCONF \
     MOVED NOAUTH NOGROUP NOPERM NOPROTO NOREPLICAS NOSCRIPT OOM READONLY REDIRECT TRYAGAIN UNBLOCKED WRONGPASS WRONGTYPE";
 
-/// All metrics in Prometheus's text format. `node` is `None` while the data are loaded.
-pub fn text(node: Option<&Node>, is_ready: bool) -> Option<String> {
+/// What there is to read.
+#[derive(Clone, Copy)]
+pub enum Source<'n> {
+    /// Nothing yet.
+    Loading,
+    /// The node does not give its figures, as when its disk hangs. What its bus knows needs no lock.
+    Hanging(&'n Node),
+    /// Everything.
+    Node(&'n Node),
+}
+
+/// All metrics in Prometheus's text format.
+pub fn text(source: Source<'_>, is_ready: bool) -> Option<String> {
     let mut all = Families::default();
     all.gauge("redis_up", "Always 1: the node answers").set(&[], true);
-    all.gauge("redis_loading_dump_file", "Whether the node is loading its data").set(&[], node.is_none());
+    all.gauge("redis_loading_dump_file", "Whether the node is loading its data")
+        .set(&[], matches!(source, Source::Loading));
     all.gauge("holdfast_ready", "Whether /readyz says ok").set(&[], is_ready);
     all.gauge("holdfast_build_info", "The version").set(&[("version", env!("CARGO_PKG_VERSION"))], true);
-    if let Some(node) = node {
-        let view = node.cluster.as_ref().map(|cluster| cluster.view());
-        let fields = own::fields(node, view.as_deref());
+    let (Source::Hanging(node) | Source::Node(node)) = source else { return all.encode() };
+    let (gives_figures, write_ack) = (matches!(source, Source::Node(_)), node.config.snapshot().write_ack);
+    all.gauge("holdfast_hangs", "Whether a thread of this node hangs, or its disk")
+        .set(&[], !gives_figures || node.cluster.as_ref().is_some_and(Handle::hangs));
+    if gives_figures {
+        let fields = parse_fields(&info::without_locks(node));
         table::add(&mut all, &fields);
         states(&mut all, node, &fields);
         commands(&mut all, node);
         replication(&mut all, node, &fields);
-        if let Some((cluster, view)) = node.cluster.as_ref().zip(view) {
-            safety(&mut all, &view, node.config.snapshot().write_ack);
-            own_shard(&mut all, &view, cluster, node.config.snapshot().write_ack);
+    }
+    if let Some(cluster) = &node.cluster {
+        let view = cluster.view();
+        table::add(&mut all, &parse_fields(&show::info(&view, cluster)));
+        safety(&mut all, &view, write_ack);
+        place(&mut all, &view, write_ack);
+        if gives_figures && view.myself().is_some_and(|me| me.replica_of.is_none()) {
+            replicas(&mut all, &view, cluster, write_ack);
         }
     }
     all.encode()
@@ -91,9 +111,8 @@ fn states(all: &mut Families, node: &Node, fields: &Fields) {
         let (keys, expiring) = node.store.slots().counts_of(DatabaseId(number as u8));
         if keys > 0 || number == 0 {
             let database = format!("db{number}");
-            all.gauge("redis_db_keys", "Keys").set(&[("db", &database)], keys as u64);
-            all.gauge("redis_db_keys_expiring", "Keys with an expiry")
-                .set(&[("db", &database)], expiring as u64);
+            all.gauge("redis_db_keys", "Keys").set(&[("db", &database)], keys);
+            all.gauge("redis_db_keys_expiring", "Keys with an expiry").set(&[("db", &database)], expiring);
         }
     }
 }
@@ -168,6 +187,9 @@ fn safety(all: &mut Families, view: &View, write_ack: WriteAck) {
     let reasons = DownReason::ALL.map(DownReason::name);
     all.gauge("redis_cluster_state", "Whether this node says cluster_state:ok")
         .set(&[], view.cluster_is_up());
+    // With `cluster-require-full-coverage no` an empty node that is alone says ok, too.
+    all.gauge("holdfast_serves", "Whether this node says cluster_state:ok, in a cluster that has slots")
+        .set(&[], view.cluster_is_up() && view.figures.slots_assigned > 0);
     all.gauge("holdfast_cluster_down", "Why this node serves nothing").one_of(
         "reason",
         &reasons,
@@ -191,7 +213,7 @@ fn safety(all: &mut Families, view: &View, write_ack: WriteAck) {
     let owner = view.node(me.replica_of.unwrap_or(me.record.id));
     let first = owner.and_then(|owner| owner.slots.first().copied()).map(range_text);
     if let Some(own) = shards.iter().find(|shard| shard.slots.first() == first.as_ref()) {
-        let shard = [("shard", &*short_id(me))];
+        let shard = [("shard", &*short(me.record.shard))];
         all.gauge("holdfast_shard_copies", "Living copies with all acknowledged writes")
             .set(&shard, own.copies as u64);
         all.gauge("holdfast_shard_machines", "Machines that these copies are on")
@@ -199,25 +221,31 @@ fn safety(all: &mut Families, view: &View, write_ack: WriteAck) {
     }
 }
 
-/// A node's shard, as the tools abbreviate it.
-fn short_id(node: &NodeView) -> String {
-    node.record.shard.to_string().chars().take(8).collect()
+/// An id, as the tools abbreviate it.
+fn short(id: impl ToString) -> String {
+    id.to_string().chars().take(8).collect()
 }
 
-fn own_shard(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteAck) {
-    all.gauge("holdfast_hangs", "Whether a thread of this node hangs").set(&[], cluster.hangs());
+fn place(all: &mut Families, view: &View, write_ack: WriteAck) {
     let (Some(me), Some((_, register))) = (view.myself(), view.registry.shard_of(view.routes.me)) else {
         return;
     };
-    let (address, shard) = (me.record.address.shown(), short_id(me));
+    let (id, address, shard) = (short(me.record.id), me.record.address.shown(), short(me.record.shard));
     all.gauge("holdfast_node_info", "Where the node is in its cluster")
-        .set(&[("address", &address), ("machine", &me.record.zone.0), ("shard", &shard)], true);
-    all.gauge("holdfast_master", "Whether the node is the master of slots").set(&[], !me.slots.is_empty());
-    all.gauge("holdfast_last_unclean_failover_epoch", "Grows when a failover has lost acknowledged writes")
-        .set(&[("shard", &shard)], register.unclean_epoch.0);
-    if me.replica_of.is_some() {
-        return;
-    }
+        .set(&[("id", &id), ("address", &address), ("machine", &me.record.zone.0), ("shard", &shard)], true);
+    all.gauge("holdfast_master", "Whether the node is the master of slots")
+        .set(&[("shard", &shard)], !me.slots.is_empty());
+    all.gauge("holdfast_write_ack_local", "Whether writes are answered before a replica has them")
+        .set(&[], write_ack == WriteAck::Local);
+    all.gauge(
+        "holdfast_last_unclean_failover_epoch",
+        "Grows when a node outside the in-sync set is made master",
+    )
+    .set(&[("shard", &shard)], register.unclean_epoch.0);
+}
+
+/// What a master knows of its replicas.
+fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteAck) {
     let sync = cluster.sync_state();
     let waits = all.gauge("holdfast_write_waits_for", "What a write waits for; of replicas, how many");
     waits.set(&[("what", "own_log")], sync.own == Some(OwnPart::Log));
@@ -229,7 +257,8 @@ fn own_shard(all: &mut Families, view: &View, cluster: &Handle, write_ack: Write
     );
     for replica in &sync.replicas {
         let Some(address) = view.node(replica.node).map(|node| node.record.address.shown()) else { continue };
-        let labels = [("address", address.as_str())];
+        // A member that was replaced and not forgotten has the address of its successor.
+        let labels = [("id", &*short(replica.node)), ("address", &address)];
         let follows = write_ack == WriteAck::Local && replica.link == LinkState::Streaming;
         all.gauge(
             "holdfast_replica_in_sync",

@@ -1,15 +1,17 @@
 //! `/state.json`: what the page shows. It is the judgement of `holdfast status`, and this node's last events.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use holdfast_cluster::events::Event;
 use holdfast_cluster::view::View;
+use holdfast_ids::NodeId;
 use serde::Serialize;
 
 use super::others::Others;
-use super::own;
+use super::own::Own;
 use crate::commands::cluster::show;
-use crate::health::node_line::{parse_fields, parse_nodes};
+use crate::health::node_line::{Fields, parse_fields, parse_nodes, parse_parts};
 use crate::health::state::{ClusterState, NoAnswer};
 use crate::health::summary;
 use crate::logging::names::with_names;
@@ -40,45 +42,106 @@ struct ShownEvent {
 }
 
 /// The state as JSON.
-pub async fn state(node: Arc<Node>, others: Arc<Others>) -> Option<String> {
-    let mut answers = match &node.cluster {
-        Some(cluster) => others.ask(cluster).await,
-        None => Default::default(),
+pub async fn state(node: Arc<Node>, own: Arc<Own>, others: Arc<Others>) -> Option<String> {
+    let Some(handle) = &node.cluster else {
+        return of_lone_node(&node, parse_fields(&own.text(&node).await));
     };
-    let make = move || {
-        // After the answers, which may have taken a while: who leads is as new as it can be.
-        let view = node.cluster.as_ref().map(|cluster| cluster.view());
-        let own = own::fields(&node, view.as_deref());
-        let Some((handle, view)) = node.cluster.as_ref().zip(view) else {
-            let port = node.config.snapshot().any_port();
-            return json(ClusterState::of_lone_node("", port, own), String::new(), Vec::new());
-        };
-        answers.insert(view.routes.me, own);
-        let lines = parse_nodes(&show::nodes(&view, platform::wall_clock_ms(), &[]));
-        let mut answer_of =
-            |id: &str| id.parse().ok().and_then(|id| answers.remove(&id)).ok_or(NoAnswer::Silent);
-        let answers = lines.iter().map(|line| answer_of(&line.id)).collect();
-        let mut cluster = ClusterState::of(&parse_fields(&show::info(&view, handle)), lines, answers);
-        // A node that does not answer stays on its machine.
-        for shown in &mut cluster.nodes {
-            if let Some(known) = shown.id.parse().ok().and_then(|id| view.node(id)) {
-                shown.machine.clone_from(&known.record.zone.0);
-            }
+    let (mut answers, silent_before) = others.ask(handle).await;
+    let own = parse_fields(&own.text(&node).await);
+    // After the answers, which may have taken a while: who leads is as new as it can be.
+    let view = handle.view();
+    answers.insert(view.routes.me, own.clone());
+    let lines = parse_nodes(&show::nodes(&view, platform::wall_clock_ms(), &[]));
+    let answer_of = |id: NodeId| match answers.get(&id) {
+        Some(fields) => Ok(fields.clone()),
+        None if silent_before.contains(&id) && is_heard_in_its_shard(id, &view, &answers) => {
+            Err(NoAnswer::CutOff)
         }
-        let shown = |(at_ms, event): (u64, Event)| {
-            let text = with_names(&in_plain_words(&event, &view)?).into_owned();
-            Some(ShownEvent { at_ms, is_warning: event.is_warning(), text })
-        };
-        let events = handle.events().into_iter().filter_map(shown).take(EVENTS_SHOWN).collect();
-        json(cluster, view.routes.me.to_string(), events)
+        None => Err(NoAnswer::Silent),
     };
-    platform::spawn_blocking(make).await.ok()?
+    let answers = lines.iter().map(|line| line.id.parse().map_or(Err(NoAnswer::Silent), answer_of)).collect();
+    let mut cluster = ClusterState::of(&own, lines, answers);
+    // A node that does not answer stays on its machine.
+    for shown in &mut cluster.nodes {
+        if let Some(known) = shown.id.parse().ok().and_then(|id| view.node(id)) {
+            shown.machine.clone_from(&known.record.zone.0);
+        }
+    }
+    let shown = |(at_ms, event): (u64, Event)| {
+        let text =
+            with_names(&in_plain_words(&event, &view)?).replace(&view.routes.me.to_string(), "This node");
+        Some(ShownEvent { at_ms, is_warning: event.is_warning(), text })
+    };
+    let events = handle.events().into_iter().filter_map(shown).take(EVENTS_SHOWN).collect();
+    let copies = copies(&cluster);
+    json(cluster, copies, view.routes.me.to_string(), events)
 }
 
-fn json(cluster: ClusterState, seen_by: String, events: Vec<ShownEvent>) -> Option<String> {
+/// Whether the node's master or one of its replicas has heard it within the last second.
+fn is_heard_in_its_shard(id: NodeId, view: &View, answers: &BTreeMap<NodeId, Fields>) -> bool {
+    let is = |fields: &Fields, name: &str, value: &str| fields.get(name).is_some_and(|own| own == value);
+    let Some(silent) = view.node(id) else { return false };
+    match silent.replica_of {
+        None => view.replicas_of(id).filter_map(|replica| answers.get(&replica.record.id)).any(|replica| {
+            is(replica, "master_link_status", "up") && is(replica, "master_last_io_seconds_ago", "0")
+        }),
+        Some(master) => {
+            let (address, fields) = (&silent.record.address, answers.get(&master).into_iter().flatten());
+            let mut replicas =
+                fields.filter(|(name, _)| name.starts_with("slave")).map(|(_, line)| parse_parts(line));
+            replicas.any(|its| {
+                is(&its, "ip", &address.ip)
+                    && is(&its, "port", &address.port.to_string())
+                    && is(&its, "lag", "0")
+            })
+        }
+    }
+}
+
+/// How safe the cluster is, in sentences.
+fn copies(cluster: &ClusterState) -> String {
+    let Some(poorest) = cluster.shards.iter().min_by_key(|shard| shard.copies) else { return String::new() };
+    let copies = match poorest.copies {
+        0 => "no living copy".to_owned(),
+        1 => "only 1 copy".to_owned(),
+        count => format!("{count} copies"),
+    };
+    let which = match cluster.shards.iter().all(|shard| shard.copies == poorest.copies) {
+        true => "Every shard".to_owned(),
+        false => format!("Shard {}", poorest.slots.first().map_or("", String::as_str)),
+    };
+    let spare = match cluster.machines_that_may_fail {
+        _ if cluster.down_reason.is_some() => String::new(),
+        0 => " The loss of one more machine could stop the cluster.".to_owned(),
+        1 => " The cluster survives the loss of any one machine.".to_owned(),
+        count => format!(" The cluster survives the loss of any {count} machines."),
+    };
+    format!("{which} has {copies}.{spare}")
+}
+
+fn of_lone_node(node: &Node, own: Fields) -> Option<String> {
+    let text = |name: &str| own.get(name).map_or("?", String::as_str);
+    let copies = match text("role") {
+        "slave" => format!(
+            "There is no cluster. This node's master is {}:{}.",
+            text("master_host"),
+            text("master_port")
+        ),
+        _ => {
+            format!("There is no cluster, and no failover. Connected replicas: {}.", text("connected_slaves"))
+        }
+    };
+    json(
+        ClusterState::of_lone_node("", node.config.snapshot().any_port(), own),
+        copies,
+        String::new(),
+        Vec::new(),
+    )
+}
+
+fn json(cluster: ClusterState, copies: String, seen_by: String, events: Vec<ShownEvent>) -> Option<String> {
     let (verdict, headline) = summary::headline(&cluster);
-    let (copies, archive) = (summary::copies(&cluster), summary::archive(&cluster.nodes));
-    let version = env!("CARGO_PKG_VERSION");
+    let (version, archive) = (env!("CARGO_PKG_VERSION"), summary::archive(&cluster.nodes));
     serde_json::to_string(&State { version, seen_by, verdict, headline, copies, archive, cluster, events })
         .ok()
 }

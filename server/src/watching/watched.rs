@@ -5,11 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use holdfast_replication::links::connect::BusConnection;
 use hyper::StatusCode;
 use tokio::sync::Mutex;
 
-use super::others::Others;
-use super::{metrics, page};
+use super::metrics::{self, Source};
+use super::others::{IDLE_MS, Others};
+use super::own::Own;
+use super::page;
 use crate::node::Node;
 use crate::{platform, systemd};
 
@@ -74,6 +77,7 @@ pub struct Watched {
     is_stopping: AtomicBool,
     metrics: Reused,
     state: Reused,
+    own: Arc<Own>,
     others: Arc<Others>,
 }
 
@@ -88,11 +92,29 @@ impl Watched {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
 
+    /// Answers another node that asks for this one's figures. That is no command: no client sees it, and none
+    /// can delay it.
+    pub async fn answer_node(self: Arc<Self>, mut connection: BusConnection) {
+        while let Some(Ok(Some(_))) = platform::within_ms(2 * IDLE_MS, connection.reader.next()).await {
+            let Some(node) = self.node.get() else { return };
+            let text = self.own.text(node).await;
+            if !matches!(
+                platform::within_ms(IDLE_MS, connection.writer.send(text.as_bytes())).await,
+                Some(Ok(()))
+            ) {
+                return;
+            }
+        }
+    }
+
     fn why_not_ready(&self) -> Option<&'static str> {
         match self.node.get() {
             None => Some(LOADING),
             Some(_) if self.is_stopping.load(Ordering::Relaxed) => Some("stopping"),
-            Some(node) => self.why_not_alive().or_else(|| systemd::why_not_serving(node)),
+            Some(node) => self
+                .why_not_alive()
+                .or_else(|| systemd::why_not_serving(node))
+                .or_else(|| why_of_no_use(node)),
         }
     }
 
@@ -113,16 +135,19 @@ impl Watched {
             ("/readyz", _) => check(self.why_not_ready()),
             ("/metrics", node) => {
                 let is_ready = self.why_not_ready().is_none();
-                // Some figures come from the disk. The health checks do not wait for it.
+                let own = self.own.clone();
                 let make = async move {
-                    platform::spawn_blocking(move || metrics::text(node.as_deref(), is_ready)).await.ok()?
+                    let Some(node) = node else { return metrics::text(Source::Loading, is_ready) };
+                    let asked = node.clone();
+                    let text = own.read(move || metrics::text(Source::Node(&asked), is_ready)).await;
+                    text.unwrap_or_else(|| metrics::text(Source::Hanging(&node), false))
                 };
                 Reply::of("text/plain; version=0.0.4; charset=utf-8", self.metrics.get(REUSE_MS, make).await)
             }
             ("/state.json", None) => check(Some(LOADING)),
             ("/state.json", Some(node)) => {
                 let nodes = node.cluster.as_ref().map_or(1, |cluster| cluster.view().nodes.len() as u64);
-                let make = page::state(node, self.others.clone());
+                let make = page::state(node, self.own.clone(), self.others.clone());
                 Reply::of(
                     "application/json",
                     self.state.get(REUSE_MS.max(nodes * REUSE_MS_PER_NODE), make).await,
@@ -132,6 +157,18 @@ impl Watched {
                 Reply::plain(StatusCode::NOT_FOUND, "not found; there are /, /metrics, /healthz and /readyz")
             }
         }
+    }
+}
+
+/// Why no client should be sent to a node that has started. systemd must not wait for this: its next command
+/// may be the one that cures it.
+fn why_of_no_use(node: &Node) -> Option<&'static str> {
+    match &node.cluster {
+        Some(cluster) => {
+            (cluster.view().figures.slots_assigned == 0).then_some("in no cluster that has slots")
+        }
+        None => (!node.peers()?.master_link()?.state.is_up())
+            .then_some("a replica that waits for its master's log"),
     }
 }
 

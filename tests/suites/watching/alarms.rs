@@ -80,6 +80,19 @@ fn alarms(prometheus: &Prometheus, query: &str) -> BTreeSet<String> {
     prometheus.query(query).into_iter().map(named).collect()
 }
 
+fn fsfreeze(option: &str, path: &Path) -> bool {
+    Command::new("fsfreeze").arg(option).arg(path).output().is_ok_and(|output| output.status.success())
+}
+
+/// Lets a frozen disk go on when it is dropped.
+struct Thaw<'p>(&'p Path);
+
+impl Drop for Thaw<'_> {
+    fn drop(&mut self) {
+        fsfreeze("--unfreeze", self.0);
+    }
+}
+
 /// Each incident has a cluster or a node of its own, so that all can happen at once.
 #[test]
 #[ignore = "takes long: .ci/long runs it"]
@@ -92,6 +105,7 @@ fn each_incident_gives_its_alarm_and_no_other() {
         Ok(disk) => disk,
         Err(error) => return skip_test(format!("no disk can be mounted: {error:#}")),
     };
+    let frozen_disk = MountedImage::create(&files.join("frozen"), 300 << 20).expect("a second disk");
     let path = |name: &str| files.join(name).display().to_string();
     make_certificates(&files);
     std::fs::create_dir(files.join("archive")).expect("a folder");
@@ -101,6 +115,9 @@ fn each_incident_gives_its_alarm_and_no_other() {
         ["master", "shard", "majority", "secret"].map(|name| Watched::formed(name, &[]));
     let memory = lone_node("memory", &[]);
     let full = lone_node_in(&disk.path().join("node"), &["--wal-segment-size", "1mb"]);
+    let frozen = lone_node_in(&frozen_disk.path().join("node"), &["--wal-segment-size", "1mb"]);
+    // Dropped before its node, which cannot end while its disk stands still.
+    let _thaw = Thaw(frozen_disk.path());
     let behind = lone_node("behind", &["--archive-delay", "1"]);
     let (tls_port, [certificate, key]) = (free_port().to_string(), ["node.crt", "node.key"].map(path));
     let tls = ["--tls-port", &tls_port, "--tls-cert-file", &certificate, "--tls-key-file", &key];
@@ -113,7 +130,8 @@ fn each_incident_gives_its_alarm_and_no_other() {
         ("majority", &majority),
         ("secret", &secret),
     ];
-    let nodes = [("memory", &memory), ("full", &full), ("behind", &behind), ("tls", &tls)];
+    let nodes =
+        [("memory", &memory), ("full", &full), ("frozen", &frozen), ("behind", &behind), ("tls", &tls)];
     let jobs = clusters.map(|(name, watched)| (name, watched.ports.clone())).into_iter();
     let jobs = jobs.chain(nodes.map(|(name, (_, port))| (name, vec![*port]))).map(|(name, ports)| {
         let targets: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
@@ -123,7 +141,7 @@ fn each_incident_gives_its_alarm_and_no_other() {
     std::fs::write(path("prometheus.yml"), config.to_string()).expect("the file can be written");
     let prometheus = Prometheus::start(&files.join("prometheus.yml"));
     wait_for("all nodes to be scraped", PATIENCE, || {
-        (prometheus.query("up == 1").len() != 34).then(String::new)
+        (prometheus.query("up == 1").len() != 35).then(String::new)
     });
 
     let began = Instant::now();
@@ -148,6 +166,10 @@ fn each_incident_gives_its_alarm_and_no_other() {
         (!client.call(&["INFO", "log"]).text().contains("disk_full")).then(String::new)
     });
 
+    let mut waiting = frozen.0.client();
+    assert!(fsfreeze("--freeze", frozen_disk.path()));
+    waiting.send(&["SET", "key", "value"]).expect("it is sent");
+
     let wanted: BTreeSet<String> = [
         "master NodeDown",
         "shard NodeDown",
@@ -157,6 +179,7 @@ fn each_incident_gives_its_alarm_and_no_other() {
         "secret SecretsDiffer",
         "memory MemoryNearlyFull",
         "full DiskFull",
+        "frozen NodeHangs",
         "behind ArchiveBehind",
         "tls CertificateEnds",
     ]

@@ -28,10 +28,10 @@ fn the_page_follows_a_failover_and_says_when_it_knows_nothing() {
     let browser = Browser::open(&format!("http://127.0.0.1:{}/", ports[2]));
     browser.evaluate("window.wasNotReloaded = true");
     browser.set_screen(1200, "light");
-    let shard = format!("Shard A slots 0-5460 master {master} ✓ ok replica {replica} ✓ in sync");
+    let shard = format!("Shard 0-5460 master {master} ✓ ok replica {replica} ✓ in sync");
     wait_for_text(
         &browser,
-        &["✓ OK", "6 of 6 nodes answer", "any 1 machine may fail", &shard, "of 200.0 MiB"],
+        &["✓ OK", "6 of 6 nodes answer", "survives the loss of any one machine", &shard, "of 200.0 MiB"],
     );
     wait_for("a rate", PATIENCE, || {
         let text = browser.text();
@@ -45,9 +45,12 @@ fn the_page_follows_a_failover_and_says_when_it_knows_nothing() {
     cluster.kill9(0);
     cluster.wait_until_promoted(4);
     let promoted = Instant::now();
-    let shard = format!("Shard A slots 0-5460 master {replica} ✓ ok replica {master} ✗");
+    let shard = format!("Shard 0-5460 master {replica} ✓ ok replica {master} ✗");
     let event = format!("{replica} has taken over shard 0-5460 from {master}");
-    wait_for_text(&browser, &["▲ PROBLEM", "5 of 6 nodes answer", "no machine may fail", &shard, &event]);
+    wait_for_text(
+        &browser,
+        &["▲ PROBLEM", "5 of 6 nodes answer", "Shard 0-5460 has only 1 copy", &shard, &event],
+    );
     println!("the page showed the new master {:?} after all nodes knew it", promoted.elapsed());
     assert_eq!(browser.text().matches("Machine ").count(), 3, "the dead node stays on its machine");
     browser.set_screen(360, "dark");

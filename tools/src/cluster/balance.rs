@@ -186,8 +186,7 @@ pub fn drain(arguments: &DrainArguments, out: &mut dyn Write) -> Result<()> {
     let DrainArguments { cluster, node } = arguments;
     balance(cluster, &[(node.clone(), 0.0)], false, out)?;
     let lines = connect(cluster)?.cluster_nodes()?;
-    if let Some(line) =
-        lines.iter().find(|line| line.id.starts_with(node.as_str()) || line.address() == *node)
+    if let Some(line) = lines.iter().find(|line| line.id.starts_with(node.as_str()) || line.is_at(node))
         && let Ok(mut drained) = NodeClient::connect(&line.host, line.port, &cluster.login)
         && let Ok(position) = Position::ask(&mut drained, "POSITION")
         && !position.text("url").is_empty()
@@ -281,7 +280,8 @@ fn masters(known: &mut NodeClient, weights: &[(String, f64)]) -> Result<Vec<Mast
             node.host,
             node.port
         );
-        let weight = weights.remove(node.address().as_str()).unwrap_or(1.0);
+        let named = weights.keys().copied().find(|address| node.is_at(address));
+        let weight = named.and_then(|address| weights.remove(address)).unwrap_or(1.0);
         masters.push(Master { slots: node.slot_numbers(), node, weight });
     }
     if let Some(unknown) = weights.keys().next() {

@@ -61,6 +61,16 @@ impl Named {
         Ok(Self { client, own, members, machine: zone.filter(|zone| !zone.is_empty()).unwrap_or(host) })
     }
 
+    /// Keys of slots that go to other nodes could never be read again.
+    fn check_empty(&mut self) -> Result<()> {
+        ensure!(
+            self.client.fields(&["INFO", "keyspace"])?.is_empty(),
+            "{} has keys. Nothing was changed. Make the cluster of empty nodes, and bring the keys in with holdfast import",
+            self.client.address
+        );
+        Ok(())
+    }
+
     fn knows(&self, other: &Self) -> bool {
         self.members.iter().any(|line| line.id == other.own.id)
     }
@@ -90,10 +100,8 @@ pub fn create(arguments: &CreateArguments, out: &mut dyn Write) -> Result<()> {
     for (index, members) in shards.iter().enumerate() {
         check_shard(&nodes, members, slots(index))?;
     }
-    let (first, others) = nodes.split_first_mut().context("no node was named")?;
-    for other in others.iter_mut().filter(|other| other.members.len() == 1) {
-        first.client.meet(&mut other.client)?;
-    }
+    nodes.iter_mut().try_for_each(Named::check_empty)?;
+    meet_all(&mut nodes)?;
     for node in &mut nodes {
         retry(STEP_TIMEOUT, || {
             let count = node.client.cluster_nodes()?.len();
@@ -124,6 +132,26 @@ pub fn create(arguments: &CreateArguments, out: &mut dyn Write) -> Result<()> {
         )?;
     }
     wait_until_safe(&mut nodes, out)
+}
+
+/// Two clusters cannot be merged. So all nodes join the same one, in whichever order they were named.
+fn meet_all(nodes: &mut [Named]) -> Result<()> {
+    let mut nodes: Vec<&mut Named> = nodes.iter_mut().collect();
+    nodes.sort_by_key(|node| (node.members.len() == 1, node.own.id.clone()));
+    let (first, others) = nodes.split_first_mut().context("no node was named")?;
+    if let Some(apart) =
+        others.iter().find(|other| other.members.len() > 1 && !first.knows(other) && !other.knows(first))
+    {
+        bail!(
+            "{} and {} are in two clusters: run CLUSTER RESET on the nodes of one",
+            first.client.address,
+            apart.client.address
+        );
+    }
+    others
+        .iter_mut()
+        .filter(|other| other.members.len() == 1)
+        .try_for_each(|other| first.client.meet(&mut other.client))
 }
 
 /// Whether the nodes are one cluster with all slots. Refuses nodes that are named twice, or are in a cluster

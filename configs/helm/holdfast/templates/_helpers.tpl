@@ -1,6 +1,6 @@
 {{- define "holdfast.selector" -}}
 app.kubernetes.io/name: holdfast
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{- end }}
 
 {{- define "holdfast.image" -}}
@@ -33,7 +33,7 @@ metrics-bind * -::*
 cluster-enabled yes
 # When all pods come back with new addresses, they find each other here.
 cluster-seeds {{ include "holdfast.nodes" . }}
-maxmemory {{ .Values.maxmemory }}
+maxmemory {{ if kindIs "float64" .Values.maxmemory }}{{ int64 .Values.maxmemory }}{{ else }}{{ .Values.maxmemory }}{{ end }}
 {{- if .Values.tlsSecret }}
 tls-port 7100
 tls-cluster yes

@@ -1,7 +1,7 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{- include "holdfast.selector" . | nindent 4 }}
 data:
   holdfast.conf: | {{- include "holdfast.conf" . | nindent 4 }}
@@ -9,7 +9,7 @@ data:
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{- include "holdfast.selector" . | nindent 4 }}
 spec:
   serviceName: {{ .Release.Name }}-nodes
@@ -57,15 +57,12 @@ spec:
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-            - {name: CLUSTER_SECRET, valueFrom: {secretKeyRef: {name: {{ .Values.secret }}, key: cluster-secret}}}
-            # Also for `kubectl exec ... -- holdfast status`.
-            - {name: HOLDFAST_PASSWORD, valueFrom: {secretKeyRef: {name: {{ .Values.secret }}, key: password}}}
-            - name: HOLDFAST_SECRET_OPTIONS
-              value: |
-                cluster-secret '$(CLUSTER_SECRET)'
-                requirepass '$(HOLDFAST_PASSWORD)'
+            - {name: HOLDFAST_CLUSTER_SECRET, valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: cluster-secret}}}
+            - {name: HOLDFAST_REQUIREPASS, valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: password}}}
+            # For `kubectl exec ... -- holdfast status`.
+            - {name: HOLDFAST_PASSWORD, valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: password}}}
           {{- with .Values.environmentSecret }}
-          envFrom: [{secretRef: {name: {{ . }}}}]
+          envFrom: [{secretRef: {name: {{ quote . }}}}]
           {{- end }}
           ports:
             - {name: redis, containerPort: 7000}
@@ -84,16 +81,16 @@ spec:
             - {name: tls, mountPath: /tls}
             {{- end }}
       volumes:
-        - {name: config, configMap: {name: {{ .Release.Name }}}}
+        - {name: config, configMap: {name: {{ quote .Release.Name }}}}
         {{- with .Values.tlsSecret }}
-        - {name: tls, secret: {secretName: {{ . }}}}
+        - {name: tls, secret: {secretName: {{ quote . }}}}
         {{- end }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}
-        storageClassName: {{ . }}
+        storageClassName: {{ quote . }}
         {{- end }}
         resources: {requests: {storage: {{ .Values.storage.size }}}}
 ---
@@ -101,7 +98,7 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{- include "holdfast.selector" . | nindent 4 }}
 spec:
   maxUnavailable: 1

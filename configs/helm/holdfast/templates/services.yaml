@@ -16,7 +16,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{- include "holdfast.selector" . | nindent 4 }}
 spec:
   selector: {{- include "holdfast.selector" . | nindent 4 }}

@@ -74,6 +74,9 @@ impl Cluster {
         out: &mut Outputs,
     ) {
         (self.membership, self.closed_slots) = (Membership::default(), ClosedSlots::default());
+        // Its keys were set aside, and a MEET may come before the next tick says so. A join looks at the
+        // slots.
+        self.holds_keys = false;
         self.end_departures(&Ok(Outcome::Done), out);
         self.fail_meets(&AskError::StartedAgain, out);
         if node == self.me {

@@ -1,0 +1,41 @@
+{{- /* One of two jobs: at the installation it makes the cluster, and before an upgrade it checks it. */}}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- if .Release.IsInstall }}
+  # On volumes that have a cluster it changes nothing. It is no hook: `helm install --wait` would wait for pods that wait for it.
+  name: {{ .Release.Name }}-create
+  {{- else }}
+  # Kubernetes would restart a pod even while its shard's other copy is down. To upgrade all the same: helm upgrade --no-hooks
+  name: {{ .Release.Name }}-check
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation
+  {{- end }}
+spec:
+  backoffLimit: {{ if .Release.IsInstall }}3{{ else }}0{{ end }}
+  template:
+    spec:
+      restartPolicy: Never
+      automountServiceAccountToken: false
+      nodeSelector: {{ toJson .Values.nodeSelector }}
+      tolerations: {{ toJson .Values.tolerations }}
+      containers:
+        - name: holdfast
+          image: {{ include "holdfast.image" . }}
+          args:
+            {{- if .Release.IsInstall }}
+            - cluster
+            - create
+            - --wait=600
+            - --replicas={{ .Values.replicas }}
+            {{- range until (include "holdfast.pods" . | int) }}
+            - {{ $.Release.Name }}-{{ . }}.{{ include "holdfast.nodes" $ }}:7000
+            {{- end }}
+            {{- else }}
+            - status
+            - --host={{ .Release.Name }}-0.{{ include "holdfast.nodes" . }}
+            {{- end }}
+          env:
+            - {name: HOLDFAST_PASSWORD, valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: password}}}
+          securityContext: {{- include "holdfast.security" . | nindent 12 }}
