@@ -530,3 +530,17 @@ fn replicaof_of_a_redis_server_says_what_to_use_instead() {
     }
     assert_eq!(info(&node, "role"), "master");
 }
+
+#[test]
+fn a_replica_says_for_how_long_its_master_has_been_silent() {
+    let pair = pair(|port| {
+        ["--repl-timeout", "600", "--replicaof", "127.0.0.1", &port.to_string()].map(str::to_owned).into()
+    });
+    wait_until_follows(&pair.two, &pair.one);
+    pair.one.signal(libc::SIGSTOP);
+    wait_for("a silence", || {
+        info(&pair.two, "master_last_io_seconds_ago").parse().is_ok_and(|seconds: i64| seconds >= 2)
+    });
+    pair.one.signal(libc::SIGCONT);
+    wait_for("its end", || info(&pair.two, "master_last_io_seconds_ago") == "0");
+}

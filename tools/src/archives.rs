@@ -13,11 +13,11 @@ use holdfast_archive::objects::Objects;
 use holdfast_archive::stretch::Stretch;
 use holdfast_ids::{ClusterId, ShardId};
 use holdfast_server::resp::quoting;
+use holdfast_server::time::utc;
 
 use crate::login::Login;
 use crate::nodes::{NodeClient, masters, parse_address};
 use crate::print::human_bytes;
-use crate::time::utc;
 
 /// The node that is asked when none is named: the first one of `holdfast up`.
 pub const DEFAULT_NODE: &str = "127.0.0.1:7000";

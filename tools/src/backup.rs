@@ -12,6 +12,7 @@ use holdfast_archive::contents::Mark;
 use holdfast_archive::names::{self, Object};
 use holdfast_archive::objects::Objects;
 use holdfast_ids::Lsn;
+use holdfast_server::time::utc;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::archives::{DEFAULT_NODE, Position};
@@ -19,7 +20,6 @@ use crate::login::Login;
 use crate::mark::{connect_to_masters, present_moment, store};
 use crate::nodes::NodeClient;
 use crate::print::{counted, human_bytes, print_line};
-use crate::time::utc;
 
 /// A master may need this long for an answer, and for the log up to the mark.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -41,7 +41,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-pub use holdfast_server::time;
 
 /// A Redis Cluster whose acknowledged writes survive.
 #[derive(Parser)]

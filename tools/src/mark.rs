@@ -13,12 +13,12 @@ use holdfast_archive::names::{is_mark_name, marks_folder};
 use holdfast_archive::objects::Objects;
 use holdfast_archive::plan::{Moment, plan};
 use holdfast_ids::{ClusterId, ShardId};
+use holdfast_server::time::utc;
 
 use crate::archives::{DEFAULT_NODE, Position, bring_up_to_date};
 use crate::login::Login;
 use crate::nodes::{NodeClient, masters};
 use crate::print::print_line;
-use crate::time::utc;
 
 /// If this program dies, writes go on after this time.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -21,12 +21,12 @@ use holdfast_archive::restore::{Rehearsal, bytes_to_read, rounds};
 use holdfast_ids::SlotId;
 use holdfast_server::config::value_kind;
 use holdfast_server::platform::available_memory_bytes;
+use holdfast_server::time::utc;
 use holdfast_storage::platform::clock::wall_clock_ms;
 
 use crate::archives::{ArchiveOptions, short};
 use crate::print::{counted, grouped, print_line};
 use crate::progress::new_bar;
-use crate::time::utc;
 use reading::{Reading, Wanted};
 
 /// Arguments of `holdfast restore`.

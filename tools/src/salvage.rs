@@ -13,6 +13,7 @@ use clap::Args;
 use holdfast_cluster::change::NodeRecord;
 use holdfast_ids::SlotId;
 use holdfast_replication::metadata_group::offline::OfflineGroup;
+use holdfast_server::time::utc;
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::repair::at_start::{Extent, repair_log};
 use holdfast_storage::repair::member_log::MemberLog;
@@ -22,7 +23,6 @@ use holdfast_storage::repair::salvage::{
 
 use crate::cluster::show;
 use crate::print::quoted;
-use crate::time::utc;
 
 /// Most lines printed about places, and about slots. The rest is only counted.
 const LINES_MAX: usize = 50;

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::links::connection_list::Link;
+use crate::platform;
 use moves::MoveList;
 use replication::{CatchUps, MasterLink, ReplicaInfo};
 
@@ -45,6 +46,8 @@ pub struct Status {
     /// Bytes of the messages that this node has sent to its replicas, and received from its master.
     pub(crate) stream_sent_bytes: AtomicU64,
     pub(crate) stream_received_bytes: AtomicU64,
+    /// When its master was last heard (`platform::now_ms`).
+    pub(crate) master_heard_ms: AtomicU64,
     master_link: Mutex<Option<MasterLink>>,
     links: Mutex<Vec<Link>>,
     refused_nodes: AtomicUsize,
@@ -75,6 +78,7 @@ impl Status {
             catch_ups: Mutex::default(),
             stream_sent_bytes: AtomicU64::new(0),
             stream_received_bytes: AtomicU64::new(0),
+            master_heard_ms: AtomicU64::new(0),
             master_link: Mutex::default(),
             links: Mutex::default(),
             refused_nodes: AtomicUsize::new(0),
@@ -255,7 +259,8 @@ impl Status {
 
     /// This replica's connection to its master; `None` on a master.
     pub fn master_link(&self) -> Option<MasterLink> {
-        self.master_link.lock().clone()
+        let last_io_ms = platform::now_ms().saturating_sub(self.master_heard_ms.load(Ordering::Relaxed));
+        self.master_link.lock().clone().map(|link| MasterLink { last_io_ms, ..link })
     }
 
     /// Sets the state of the connection to the master; `None` on a master.

@@ -278,6 +278,7 @@ impl FollowTask {
         let applied_lsn = self.context.member.written().lsn;
         let unknown = std::net::SocketAddr::from(([0, 0, 0, 0], 0));
         let link = MasterLink { address: address.unwrap_or(unknown), state, applied_lsn, last_io_ms: 0 };
+        self.context.status.master_heard_ms.store(platform::now_ms(), Ordering::Relaxed);
         self.context.status.set_master_link(Some(link));
     }
 
@@ -426,6 +427,7 @@ impl FollowTask {
                 // Bytes arrive: the next message is long, or the network is slow.
                 heard_ms = platform::now_ms();
             }
+            self.context.status.master_heard_ms.store(heard_ms, Ordering::Relaxed);
             received_bytes = reader.received_bytes();
             if leave_requested {
                 writer.send(&Message::Leaves { epoch: self.target.epoch.0 }.encode()?).await?;

@@ -21,7 +21,8 @@ pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
             field("master_host", format_args!("{}", link.address.ip()));
             field("master_port", format_args!("{}", link.address.port()));
             field("master_link_status", format_args!("{}", if link.state.is_up() { "up" } else { "down" }));
-            field("master_last_io_seconds_ago", format_args!("{}", link.last_io_ms / 1000));
+            let silent_s = if link.state.is_up() { link.last_io_ms as i64 / 1000 } else { -1 };
+            field("master_last_io_seconds_ago", format_args!("{silent_s}"));
             field("master_sync_in_progress", format_args!("{}", u8::from(link.state.is_copying())));
             field("slave_read_repl_offset", format_args!("{end}"));
             field("slave_repl_offset", format_args!("{}", node.store.applied_lsn().min(end)));

@@ -13,8 +13,8 @@ pub const TOO_FEW_REPLICAS: &str = "TAKES NO WRITES: too few replicas";
 /// State of a node that runs and refuses the password.
 pub const OTHER_PASSWORD: &str = "other password";
 
-/// State of a node that its shard hears, and the asking node does not.
-pub const CUT_OFF: &str = "CUT OFF from this node; its shard hears it";
+/// State of a master that its replica hears, and the asking node does not.
+pub const CUT_OFF: &str = "CUT OFF from this node; its replica hears it";
 /// State of a node at whose address another one answers.
 pub const ANOTHER_NODE: &str = "GONE: another node has its address";
 /// State of a node that runs, and does not give its figures.

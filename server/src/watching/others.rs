@@ -23,14 +23,15 @@ pub const IDLE_MS: u64 = 10_000;
 #[derive(Default)]
 pub struct Others {
     kept: Mutex<(BTreeMap<NodeId, BusConnection>, u64)>,
-    /// The nodes that did not answer in the last round.
-    silent: Mutex<BTreeSet<NodeId>>,
+    /// The nodes that did not answer in the last round, and since when they have not (monotonic, ms).
+    silent: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 impl Others {
-    /// INFO and CLUSTER INFO of those other nodes that answer, and the nodes that were silent in the round
-    /// before, too. All are asked at once.
-    pub async fn ask(self: Arc<Self>, cluster: &Handle) -> (BTreeMap<NodeId, Fields>, BTreeSet<NodeId>) {
+    /// INFO and CLUSTER INFO of those other nodes that answer. For the others, how long they had been silent
+    /// when the question was sent, ms. All are asked at once.
+    pub async fn ask(self: Arc<Self>, cluster: &Handle) -> (BTreeMap<NodeId, Fields>, BTreeMap<NodeId, u64>) {
+        let asked_ms = platform::monotonic_ms();
         let mut kept = std::mem::take(&mut self.kept.lock().0);
         let mut asked = JoinSet::new();
         let mut silent: BTreeSet<NodeId> =
@@ -54,7 +55,14 @@ impl Others {
             answers.insert(id, fields);
             connections.insert(id, connection);
         }
-        let before = std::mem::replace(&mut *self.silent.lock(), silent.clone());
+        let mut since = self.silent.lock();
+        *since = silent
+            .iter()
+            .map(|id| (*id, since.get(id).copied().unwrap_or_else(platform::monotonic_ms)))
+            .collect();
+        let silent_ms =
+            since.iter().map(|(id, since_ms)| (*id, asked_ms.saturating_sub(*since_ms))).collect();
+        drop(since);
         let round = {
             let mut kept = self.kept.lock();
             *kept = (connections, kept.1 + 1);
@@ -65,9 +73,10 @@ impl Others {
             let mut kept = self.kept.lock();
             if kept.1 == round {
                 kept.0.clear();
+                self.silent.lock().clear();
             }
         });
-        (answers, &silent & &before)
+        (answers, silent_ms)
     }
 }
 

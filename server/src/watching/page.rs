@@ -1,6 +1,5 @@
 //! `/state.json`: what the page shows. It is the judgement of `holdfast status`, and this node's last events.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use holdfast_cluster::events::Event;
@@ -11,7 +10,7 @@ use serde::Serialize;
 use super::others::Others;
 use super::own::Own;
 use crate::commands::cluster::show;
-use crate::health::node_line::{Fields, parse_fields, parse_nodes, parse_parts};
+use crate::health::node_line::{Fields, parse_fields, parse_nodes};
 use crate::health::state::{ClusterState, NoAnswer};
 use crate::health::summary;
 use crate::logging::names::with_names;
@@ -46,17 +45,22 @@ pub async fn state(node: Arc<Node>, own: Arc<Own>, others: Arc<Others>) -> Optio
     let Some(handle) = &node.cluster else {
         return of_lone_node(&node, parse_fields(&own.text(&node).await));
     };
-    let (mut answers, silent_before) = others.ask(handle).await;
+    let (mut answers, silent_ms) = others.ask(handle).await;
     let own = parse_fields(&own.text(&node).await);
     // After the answers, which may have taken a while: who leads is as new as it can be.
     let view = handle.view();
     answers.insert(view.routes.me, own.clone());
     let lines = parse_nodes(&show::nodes(&view, platform::wall_clock_ms(), &[]));
+    let timeout_ms = node.config.snapshot().cluster_node_timeout;
+    let is_cut_off = |id: NodeId| {
+        let mut replicas = view.replicas_of(id).filter_map(|replica| answers.get(&replica.record.id));
+        silent_ms
+            .get(&id)
+            .is_some_and(|&ms| replicas.any(|replica| hears_its_master(replica, ms, timeout_ms)))
+    };
     let answer_of = |id: NodeId| match answers.get(&id) {
         Some(fields) => Ok(fields.clone()),
-        None if silent_before.contains(&id) && is_heard_in_its_shard(id, &view, &answers) => {
-            Err(NoAnswer::CutOff)
-        }
+        None if is_cut_off(id) => Err(NoAnswer::CutOff),
         None => Err(NoAnswer::Silent),
     };
     let answers = lines.iter().map(|line| line.id.parse().map_or(Err(NoAnswer::Silent), answer_of)).collect();
@@ -77,25 +81,11 @@ pub async fn state(node: Arc<Node>, own: Arc<Own>, others: Arc<Others>) -> Optio
     json(cluster, copies, view.routes.me.to_string(), events)
 }
 
-/// Whether the node's master or one of its replicas has heard it within the last second.
-fn is_heard_in_its_shard(id: NodeId, view: &View, answers: &BTreeMap<NodeId, Fields>) -> bool {
-    let is = |fields: &Fields, name: &str, value: &str| fields.get(name).is_some_and(|own| own == value);
-    let Some(silent) = view.node(id) else { return false };
-    match silent.replica_of {
-        None => view.replicas_of(id).filter_map(|replica| answers.get(&replica.record.id)).any(|replica| {
-            is(replica, "master_link_status", "up") && is(replica, "master_last_io_seconds_ago", "0")
-        }),
-        Some(master) => {
-            let (address, fields) = (&silent.record.address, answers.get(&master).into_iter().flatten());
-            let mut replicas =
-                fields.filter(|(name, _)| name.starts_with("slave")).map(|(_, line)| parse_parts(line));
-            replicas.any(|its| {
-                is(&its, "ip", &address.ip)
-                    && is(&its, "port", &address.port.to_string())
-                    && is(&its, "lag", "0")
-            })
-        }
-    }
+/// Whether a replica has heard its master since that fell silent for this node, and lately. A master without
+/// writes sends a heartbeat five times within the node timeout.
+fn hears_its_master(replica: &Fields, silent_ms: u64, timeout_ms: u64) -> bool {
+    let heard_s = replica.get("master_last_io_seconds_ago").and_then(|seconds| seconds.parse::<u64>().ok());
+    heard_s.is_some_and(|seconds| (seconds + 1) * 1000 <= silent_ms && seconds * 1000 <= timeout_ms / 4)
 }
 
 /// How safe the cluster is, in sentences.
@@ -170,4 +160,23 @@ fn in_plain_words(event: &Event, view: &View) -> Option<String> {
         }
         other => other.to_string(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_master_that_was_heard_after_it_fell_silent_here_is_cut_off() {
+        let hears = |seconds: i64, silent_ms| {
+            hears_its_master(
+                &parse_fields(&format!("master_last_io_seconds_ago:{seconds}")),
+                silent_ms,
+                15_000,
+            )
+        };
+        assert!(hears(0, 1200) && hears(2, 60_000));
+        assert!(!hears(0, 400) && !hears(2, 2400), "it may have stopped");
+        assert!(!hears(5, 60_000) && !hears(-1, 60_000), "it has stopped since");
+    }
 }

@@ -34,9 +34,9 @@ fn read_folder(folder: &Path, name: &str, files: &mut Files) {
             !matches!(&*path, "target" | "data") && !matches!(&*own, ".git" | "node_modules" | "__pycache__");
         if kind.is_dir() && is_ours {
             read_folder(&entry.path(), &format!("{path}/"), files);
-        } else if kind.is_file()
-            && let Ok(text) = std::fs::read_to_string(entry.path())
-        {
+        } else if kind.is_file() {
+            // A picture has no text, but links lead to it.
+            let text = std::fs::read_to_string(entry.path()).unwrap_or_default();
             files.insert(path, text.leak());
         }
     }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::Args;
+use holdfast_server::time::utc;
 use holdfast_storage::platform::clock;
 
 use super::recover::confirm;
 use crate::login::Login;
 use crate::nodes::{NodeClient, NodeLine, parse_address};
-use crate::time::utc;
 
 /// CLUSTER FAILOVER answers within ten seconds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);

@@ -7,9 +7,9 @@ use holdfast_cluster::change::NodeRecord;
 use holdfast_cluster::recover::{Recovered, ShardOutcome};
 use holdfast_ids::{NodeId, SlotRange};
 use holdfast_replication::metadata_group::offline::KnownMetadata;
+use holdfast_server::time::utc;
 
 use crate::print::{Colour, Painter, table};
-use crate::time::utc;
 
 /// Where clients reach a node.
 pub fn address(record: &NodeRecord) -> String {

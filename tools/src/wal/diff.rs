@@ -11,6 +11,7 @@ use holdfast_archive::catalog::Catalog;
 use holdfast_archive::plan::FLUSH_LASTS_MS_MAX;
 use holdfast_ids::{DatabaseId, Lsn, ShardId};
 use holdfast_server::glob;
+use holdfast_server::time::utc;
 use holdfast_storage::log::{MORE_FOLLOWS, RecordView};
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::writers::{Changes, Writer, WriterNumber};
@@ -19,7 +20,6 @@ use super::history::who;
 use super::sources::{Logs, Span};
 use crate::archives::{DEFAULT_NODE, short};
 use crate::print::{Colour, Painter, counted, grouped, quoted, table};
-use crate::time::utc;
 
 /// Keys are counted one by one up to about this much memory. Deleted ones get as much again.
 const KEYS_BYTES_MAX: usize = 256 << 20;

@@ -9,6 +9,7 @@ use std::path::Path;
 use anyhow::Result;
 use clap::Args;
 use holdfast_ids::{DatabaseId, Lsn, ShardId, SlotId};
+use holdfast_server::time::{self, utc};
 use holdfast_storage::log::{MORE_FOLLOWS, RecordView, SET_ASIDE};
 use holdfast_storage::mutation::{Bin, DeleteReason, Expiry, Mutation};
 use holdfast_storage::mutations_of;
@@ -18,7 +19,6 @@ use holdfast_storage::writers::{ChangeReader, Changes};
 use super::sources::Logs;
 use crate::archives::short;
 use crate::print::quoted;
-use crate::time::{self, utc};
 
 /// Which records are printed, and how.
 #[derive(Args, Default)]

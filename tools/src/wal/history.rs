@@ -7,6 +7,7 @@ use std::io::Write;
 use anyhow::Result;
 use clap::Args;
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_server::time::utc;
 use holdfast_storage::mutation::Mutation;
 use holdfast_storage::writers::{Writer, WriterNumber};
 
@@ -14,7 +15,6 @@ use super::dump::{describe, touches};
 use super::sources::Span;
 use crate::archives::{key_of, short};
 use crate::print::{counted, quoted};
-use crate::time::utc;
 
 /// Arguments of `holdfast wal history`.
 #[derive(Args)]

@@ -8,13 +8,13 @@ use clap::Args;
 use holdfast_archive::catalog::Catalog;
 use holdfast_archive::records::Records;
 use holdfast_ids::{Lsn, ShardId};
+use holdfast_server::time::{self, utc};
 use holdfast_storage::log::{RecordView, VisitError, reader};
 use holdfast_storage::writers::{ChangeReader, NOTE_LASTS_MS};
 
 use super::read_log::{self, log_directory};
 use crate::archives::{Archive, ArchiveOptions, short};
 use crate::progress::{WalkProgress, new_bar};
-use crate::time::{self, utc};
 
 /// Which logs are read, and from when to when.
 #[derive(Args)]

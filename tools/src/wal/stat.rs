@@ -5,12 +5,12 @@ use std::io::Write;
 
 use anyhow::Result;
 use holdfast_ids::Lsn;
+use holdfast_server::time::utc;
 use holdfast_storage::log::{RecordKind, RecordView};
 use holdfast_storage::writers::ChangeReader;
 
 use super::sources::Logs;
 use crate::print::human_bytes;
-use crate::time::utc;
 
 #[derive(Clone, Copy, Default)]
 struct Sum {
