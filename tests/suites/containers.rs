@@ -255,12 +255,15 @@ fn pods(podman: &Podman, helm: &str) {
     // The check before an upgrade comes without TLS, although the nodes announce their ports for it.
     let upgrade = chart(podman, helm, "--is-upgrade", "tlsSecret=tls");
     let check = upgrade.iter().find(|object| object["kind"] == "Job").expect("it is in the chart");
-    let checked = podman.try_run(
-        &[&["podman", "run", "--rm", "--network=pods"].map(str::to_owned), &container_of(check, &[])[..]]
-            .concat(),
-    );
-    let checked = checked.expect_err("the test's certificate ends in two days");
-    assert!(checked.starts_with("PROBLEM  6 things need attention; all slots are served"), "{checked}");
+    let check =
+        [&["podman", "run", "--rm", "--network=pods"].map(str::to_owned), &container_of(check, &[])[..]]
+            .concat();
+    wait_for("the check to find only that the test's certificate ends soon", PATIENCE, || {
+        match podman.try_run(&check) {
+            Err(text) if text.starts_with("PROBLEM  6 things need attention; all slots are served") => None,
+            other => Some(format!("{other:?}")),
+        }
+    });
     // First no node is where one was, then each is where another one was.
     for hosts in [[111, 112, 113, 114, 115, 116], [112, 113, 114, 115, 116, 111]] {
         replace_all(podman, &names, || {

@@ -97,7 +97,11 @@ fn from_the_package_to_tls_users_and_alarms_and_the_data_outlast_the_package() {
     testbed.make_and_share_files(repository, "A certificate, once").expect("it is made");
     (0..3).for_each(|machine| drop(run("TLS, on each machine", machine)));
     testbed.wait_until_whole().expect("the cluster is whole");
-    let checked = run("Check TLS", 0);
+    // For a moment after its restart, others still take a node for failed.
+    let check = || testbed.run_documented_commands(repository, "Check TLS", 0);
+    let checked =
+        (0..30).find_map(|_| check().inspect_err(|_| std::thread::sleep(Duration::from_secs(1))).ok());
+    let checked = checked.unwrap_or_else(|| check().expect("all is well under TLS"));
     assert!(
         checked.starts_with("OK ") && checked.contains(":7101") && checked.ends_with("\nOK"),
         "{checked}"

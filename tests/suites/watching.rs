@@ -89,7 +89,8 @@ fn a_node_that_would_answer_clients_with_nothing_is_not_ready() {
 
 #[test]
 fn the_page_asks_without_a_command_and_sees_what_holds_clients_up() {
-    let Watched { cluster, ports } = Watched::formed("asking", &["--io-threads", "2"]);
+    let Watched { cluster, ports } =
+        Watched::formed("asking", &["--io-threads", "2", "--busy-reply-threshold", "15000"]);
     let wait_for_state = |wanted: &str| {
         wait_for(wanted, PATIENCE, || {
             Some(get(ports[0], "/state.json").1).filter(|state| !state.contains(wanted))
@@ -99,9 +100,12 @@ fn the_page_asks_without_a_command_and_sees_what_holds_clients_up() {
     assert!(client.call(&["CONFIG", "RESETSTAT"]).is_ok());
     wait_for_state("\"verdict\":\"OK\"");
     assert!(!client.call(&["INFO", "commandstats"]).text().contains("cmdstat_info"));
+    client.set_patience(PATIENCE);
     client.send(&["EVAL", "while true do end", "0"]).expect("it is sent");
     wait_for_state("BUSY: a script has run");
-    cluster.ask(1, &["SCRIPT", "KILL"]);
+    // If this gets the script's own worker, the script ends at its limit.
+    let mut killer = TcpStream::connect(cluster.nodes[1].address()).expect("the port is open");
+    killer.write_all(b"SCRIPT KILL\r\n").expect("it is sent");
     client.read().expect("the script ends");
     assert!(client.call(&["CLIENT", "PAUSE", "600000", "ALL"]).is_ok());
     wait_for_state("PAUSED: all commands wait");

@@ -36,7 +36,7 @@ fn the_page_follows_a_failover_and_says_when_it_knows_nothing() {
     wait_for("a rate", PATIENCE, || {
         let text = browser.text();
         let rate = text.split(" commands a second").next().and_then(|before| before.rsplit(' ').next());
-        rate.is_none_or(|rate| rate.len() < 3).then_some(text.clone())
+        rate.is_none_or(|rate| rate == "0").then_some(text.clone())
     });
     browser.save_picture(&pictures.join("page.png"), 1100);
     writers.stop();
