@@ -12,7 +12,7 @@ use holdfast_tests::skip::skip_test;
 use holdfast_tests::{peers, ports, web};
 use serde_json::Value;
 
-const IMAGE: &str = "localhost/holdfast:1.0.0";
+const IMAGE: &str = concat!("localhost/holdfast:", env!("CARGO_PKG_VERSION"));
 const PASSWORD: &str = r#"a 'pass"word \n for tests\"#;
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
 /// In all shards.

@@ -24,6 +24,11 @@ pub struct Own {
 }
 
 impl Own {
+    /// Whether a reading hangs now.
+    pub fn hangs(&self) -> bool {
+        (1..platform::monotonic_ms()).contains(&self.hangs_at_ms.load(Ordering::Relaxed))
+    }
+
     /// The result of `read`; `None` when it hangs, or one before it.
     pub async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let left_ms = match self.hangs_at_ms.load(Ordering::Relaxed) {
@@ -61,6 +66,8 @@ mod tests {
         let (own, (release, released)) = (Own::default(), std::sync::mpsc::channel::<()>());
         assert_eq!(own.read(move || released.recv()).await, None);
         assert_eq!(own.read(|| 1).await, None);
+        platform::sleep_ms(5).await;
+        assert!(own.hangs());
         drop(release);
         while own.read(|| 2).await != Some(2) {
             platform::sleep_ms(1).await;

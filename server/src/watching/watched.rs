@@ -111,6 +111,7 @@ impl Watched {
         match self.node.get() {
             None => Some(LOADING),
             Some(_) if self.is_stopping.load(Ordering::Relaxed) => Some("stopping"),
+            Some(_) if self.own.hangs() => Some("its disk hangs"),
             Some(node) => self
                 .why_not_alive()
                 .or_else(|| systemd::why_not_serving(node))

@@ -116,14 +116,19 @@ pub fn create(arguments: &CreateArguments, out: &mut dyn Write) -> Result<()> {
     for members in &shards {
         let master = nodes[members[0]].own.id.clone();
         for &replica in &members[1..] {
-            nodes[replica].client.call::<()>(&["CLUSTER", "REPLICATE", &master])?;
+            // The voters are still changing, so the outcome of a change may not be known.
+            retry(STEP_TIMEOUT, || nodes[replica].client.call::<()>(&["CLUSTER", "REPLICATE", &master]))?;
         }
     }
     for (index, members) in shards.iter().enumerate() {
         let ((first, last), master) = (slots(index), &mut nodes[members[0]]);
-        if master.own.slots.is_empty() {
-            master.client.call::<()>(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()])?;
-        }
+        retry(STEP_TIMEOUT, || {
+            if master.client.cluster_nodes()?.iter().any(|line| line.has("myself") && !line.slots.is_empty())
+            {
+                return Ok(());
+            }
+            master.client.call(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()])
+        })?;
         let shown = |&at: &usize| format!("{} on {}", addresses[at], nodes[at].machine);
         writeln!(
             out,

@@ -70,7 +70,7 @@ spec:
             - {name: metrics, containerPort: 9000}
           # A node is alive while it loads its data or waits for others, however long that takes.
           livenessProbe: {httpGet: {path: /healthz, port: metrics}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
-          # A replica is ready when it could take over.
+          # The replica of a living master is ready when it could take over.
           readinessProbe: {httpGet: {path: /readyz, port: metrics}, periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 2}
           resources: {{ toJson .Values.resources }}
           securityContext: {{- include "holdfast.security" . | nindent 12 }}
