@@ -1,5 +1,5 @@
 //! Are we safe now, and how far from trouble? Judges what the nodes report. `holdfast status`, the page and
-//! the metrics show the result, so that they never disagree. Modules in layer order, lowest first.
+//! the metrics show the result, so they judge by the same rules. Modules in layer order, lowest first.
 
 /// Reads the replies of CLUSTER NODES and INFO.
 pub mod node_line;

@@ -45,10 +45,14 @@ async fn accept(listener: Bound, watched: Arc<Watched>) {
     };
     let mut connections: VecDeque<(IpAddr, JoinHandle<()>)> = VecDeque::new();
     loop {
-        let Ok((stream, from)) = listener.accept().await else {
-            // Probably there are no file descriptors left, which the clients' port logs.
-            platform::sleep_ms(100).await;
-            continue;
+        let (stream, from) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                // Probably there are no file descriptors left.
+                tracing::warn!(%error, "a connection to metrics-port could not be accepted");
+                platform::sleep_ms(1000).await;
+                continue;
+            }
         };
         connections.retain(|(_, connection)| !connection.is_finished());
         let of_host = |at: &usize| connections.iter().filter(|(host, _)| *host == connections[*at].0).count();

@@ -14,8 +14,8 @@ use crate::platform;
 /// INFO counts as hanging after this time. That is within the 5 s that the shipped Prometheus waits.
 const HANG_MS: u64 = 3000;
 
-/// Reads a node's figures. Some need the lock of the log, which a write to a disk that hangs never gives
-/// back. So one reading runs at a time, on a thread of its own, and nobody waits for it for ever.
+/// Reads a node's figures. Some figures need the log's lock, and a write holds that lock while the disk
+/// hangs. So only one reading runs at a time, on a thread of its own. Callers wait at most [`HANG_MS`].
 #[derive(Default)]
 pub struct Own {
     turn: Arc<Mutex<()>>,

@@ -136,8 +136,8 @@ fn json(cluster: ClusterState, copies: String, seen_by: String, events: Vec<Show
         .ok()
 }
 
-/// An event for somebody who does not know the protocol; `None` for one that tells them nothing. The log
-/// keeps Redis's words, which people search for.
+/// Words an event for the page; `None` for events that the page leaves out. The log keeps Redis's wording,
+/// because operators search for it.
 fn in_plain_words(event: &Event, view: &View) -> Option<String> {
     let me = view.routes.me;
     Some(match event {
