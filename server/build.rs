@@ -1,7 +1,6 @@
-//! Makes the command table from `src/command_table/rows/`. It has a file for each group of commands, in the
-//! format of the files that Redis keeps in `src/commands/`; a command's `function` is its handler here. As in
-//! Redis, ACL categories that follow from the flags are added, and the positions of the keys for clients that
-//! cannot read key specifications.
+//! Makes the command table from `src/command_table/rows/`, which has a file for each group of commands.
+//! [`Row`] is their format; a command's `function` is its handler. ACL categories that follow from the flags
+//! are added, and the positions of the keys for clients that cannot read key specifications.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Formatter};
@@ -36,13 +35,10 @@ struct Row {
     key_specs: Vec<KeySpec>,
     summary: String,
     since: String,
-    complexity: Option<String>,
     #[serde(default)]
     doc_flags: Vec<String>,
     deprecated_since: Option<String>,
     replaced_by: Option<String>,
-    #[serde(default)]
-    history: Vec<(String, String)>,
     #[serde(default)]
     arguments: Vec<Argument>,
     #[serde(default)]
@@ -52,8 +48,6 @@ struct Row {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct KeySpec {
-    #[serde(default)]
-    notes: String,
     flags: Vec<String>,
     begin_search: Begin,
     find_keys: Find,
@@ -164,8 +158,8 @@ fn spec(name: &str, group: &str, row: &Row) -> String {
     format!(
         "CommandSpec {{ name: {name:?}, arity: {}, first_key: {first_key}, last_key: {last_key}, key_step: {key_step},\n\
          flags: flags({}), {place}categories: categories({}), {place}tips: &{:?}, key_specs: &[{}], \
-         documentation: &Documentation {{ summary: {:?}, since: {:?}, group: {group:?}, complexity: {:?}, flags: &{:?}, \
-         deprecated_since: {:?}, replaced_by: {:?}, history: &{:?}, arguments: &{:?} }}, subcommands: &[{subcommands}] }}",
+         documentation: &Documentation {{ summary: {:?}, since: {:?}, group: {group:?}, flags: &{:?}, \
+         deprecated_since: {:?}, replaced_by: {:?}, arguments: &{:?} }}, subcommands: &[{subcommands}] }}",
         row.arity,
         members("Flag", &flags),
         members("Category", &categories),
@@ -173,22 +167,18 @@ fn spec(name: &str, group: &str, row: &Row) -> String {
         keys.join(", "),
         row.summary,
         row.since,
-        row.complexity,
         lower(&row.doc_flags),
         row.deprecated_since,
         row.replaced_by,
-        row.history,
         row.arguments
     )
 }
 
 /// The Rust expression for the place of some of a row's keys. `place` is the comment that ends the line of
 /// the flags.
-fn key_spec(KeySpec { notes, flags, begin_search, find_keys }: &KeySpec, place: &str) -> String {
+fn key_spec(KeySpec { flags, begin_search, find_keys }: &KeySpec, place: &str) -> String {
     let flags = members("KeyFlag", flags);
-    format!(
-        "KeySpec {{ flags: {flags}, {place}notes: {notes:?}, begin: {begin_search:?}, find: {find_keys:?} }}"
-    )
+    format!("KeySpec {{ flags: {flags}, {place}begin: {begin_search:?}, find: {find_keys:?} }}")
 }
 
 /// The first key, the last key and the step between keys, and whether the command may have more keys than

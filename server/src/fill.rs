@@ -28,6 +28,7 @@ use crate::command_table::arguments::{integer, is};
 use crate::command_table::errors::{CommandError, CommandResult};
 use crate::command_table::{Category, CommandId, Flag, resolve};
 use crate::commands::context::{DataContext, DataHandler};
+use crate::commands::help;
 use crate::databases::Databases;
 use crate::dispatch::Handler;
 use crate::node::Node;
@@ -147,6 +148,10 @@ pub fn command(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_
     }
     let state = match &name[..] {
         b"apply" => return apply(node, session, context),
+        b"help" => {
+            help::reply(&mut context.reply, context.arguments);
+            return Ok(());
+        }
         b"state" => {
             context.data.select(DatabaseId::SYSTEM);
             context.data.visit(SlotId::default(), state_in)

@@ -90,17 +90,16 @@ impl Latency {
         before - events.len()
     }
 
-    /// LATENCY DOCTOR: a report in Redis's words.
+    /// LATENCY DOCTOR: a report for a person.
     pub fn doctor(&self) -> String {
         if self.threshold_ms.load(Ordering::Relaxed) == 0 {
-            return "I'm sorry, Dave, I can't do that. Latency monitoring is disabled in this Redis instance. You may use \
-                    \"CONFIG SET latency-monitor-threshold <milliseconds>.\" in order to enable it."
+            return "Slow events are not recorded, because latency-monitor-threshold is 0. Set it to the milliseconds from \
+                    which an event counts as slow."
                 .to_owned();
         }
         let latest = self.latest();
         if latest.is_empty() {
-            return "Dave, no latency spike was observed during the lifetime of this Redis instance, not in the slightest \
-                    bit. I honestly think you ought to sit down calmly, take a stress pill, and think things over."
+            return "No event has reached latency-monitor-threshold since the start or the last LATENCY RESET."
                 .to_owned();
         }
         let line = |event: &LatestSample| {

@@ -73,10 +73,9 @@ fn admit_client(
     Ok(ConnectedClient::enter(node, address, local))
 }
 
-const PROTECTED: &str = "-DENIED Redis is running in protected mode because protected mode is enabled and no password is set \
-    for the default user. In this mode connections are only accepted from the loopback interface. If you want to connect \
-    from external computers to Redis you may adopt one of the following solutions: 1) set a password with requirepass in \
-    the configuration file; 2) set 'protected-mode no' there, when the network keeps strangers out.\r\n";
+const PROTECTED: &str = "-DENIED Redis is running in protected mode: this holdfast node has no password, so it serves only \
+    clients on its own machine. Give it one with requirepass or ACL SETUSER default. If the network keeps strangers out, \
+    'protected-mode no' also lets other machines in.\r\n";
 
 /// Gives the connections of other nodes' servers to the workers in turn.
 pub fn accept_nodes(workers: Vec<UnboundedSender<Accepted>>) -> impl Fn(BusConnection) + Send + Sync {

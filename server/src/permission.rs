@@ -108,10 +108,7 @@ fn refuse(
         Place::Exec => (
             "multi",
             "exec",
-            format!(
-                "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is no longer \
-                 allowed for the following reason: {why}"
-            ),
+            format!("NOPERM ACLs rules changed between MULTI and EXEC, and now refuse this command: {why}"),
         ),
         Place::Request => {
             let code = if matches!(denial, Denial::SortOption(_)) { "ERR" } else { "NOPERM" };

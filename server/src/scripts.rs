@@ -471,7 +471,7 @@ impl Scripts {
             (false, _) => Ok(()),
             (true, true) => Err("NOTBUSY No scripts in execution right now."),
             (true, false) => Err(
-                "UNKILLABLE Sorry the script already executed write commands against the dataset. It is ended by itself at busy-reply-threshold",
+                "UNKILLABLE the script has written already, and half of its writes would stay. It is ended at busy-reply-threshold",
             ),
         }
     }

@@ -10,6 +10,7 @@ mod functions;
 mod garbage;
 mod info;
 mod key_events;
+mod own_words;
 mod pubsub;
 mod replicaof;
 mod script_answers;

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use holdfast_tests::client::{Client, Reply};
+use holdfast_tests::differential::without_advice;
 use holdfast_tests::process::Node;
 use holdfast_tests::same_as_redis::{RecordedServer, assert_same_as_redis};
 
@@ -173,6 +174,7 @@ fn bcast_invalidates_by_prefix_and_redirect_notifies_another_client() {
         ] {
             server.ask(&mut other, words);
         }
+        server.answers.iter_mut().for_each(|answer| answer.truncate(without_advice(answer).len()));
     });
 }
 

@@ -16,7 +16,7 @@ pub fn named(name: &[u8]) -> Option<&'static CommandSpec> {
     }
 }
 
-/// Runs COMMAND and its subcommands.
+/// Runs COMMAND and its subcommands, except HELP.
 ///
 /// # Errors
 /// Redis's error texts, when the arguments do not follow the grammar.
@@ -50,34 +50,10 @@ pub fn command(arguments: Arguments<'_>, reply: &mut ReplyWriter<'_>) -> Result<
                 key.flags.iter().for_each(|flag| reply.simple(flag.name()));
             }
         }
-        (b"help", _) => {
-            reply.array(HELP.len());
-            HELP.iter().for_each(|line| reply.simple(line));
-        }
         _ => return Err(CommandError::unknown_subcommand(arguments)),
     }
     Ok(())
 }
-
-const HELP: &[&str] = &[
-    "COMMAND <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "(no subcommand)",
-    "    Return details about all commands.",
-    "COUNT",
-    "    Return the number of commands.",
-    "LIST [FILTERBY <MODULE name|ACLCAT category|PATTERN pattern>]",
-    "    Return the names of all commands and subcommands, or of some.",
-    "INFO [<command-name> ...]",
-    "    Return details about these commands, or about all.",
-    "DOCS [<command-name> ...]",
-    "    Return the documentation of these commands, or of all.",
-    "GETKEYS <full-command>",
-    "    Return the keys of a full command.",
-    "GETKEYSANDFLAGS <full-command>",
-    "    Return the keys of a full command, and what it does with them.",
-    "HELP",
-    "    Print this help.",
-];
 
 fn info_of(reply: &mut ReplyWriter<'_>, specs: impl ExactSizeIterator<Item = Option<&'static CommandSpec>>) {
     reply.array(specs.len());
@@ -176,11 +152,7 @@ pub fn info(reply: &mut ReplyWriter<'_>, spec: &CommandSpec) {
 }
 
 fn info_key_spec(reply: &mut ReplyWriter<'_>, spec: &KeySpec) {
-    reply.map(3 + usize::from(!spec.notes.is_empty()));
-    if !spec.notes.is_empty() {
-        reply.bulk(b"notes");
-        reply.bulk(spec.notes.as_bytes());
-    }
+    reply.map(3);
     reply.bulk(b"flags");
     reply.set(spec.flags.len());
     spec.flags.iter().for_each(|flag| reply.simple(flag.name()));
@@ -220,30 +192,14 @@ fn search(reply: &mut ReplyWriter<'_>, kind: &str, numbers: &[(&str, i32)], keyw
 /// Writes one command's entry in the reply of COMMAND DOCS: its name and its documentation, which are two
 /// elements of the map.
 pub fn docs(reply: &mut ReplyWriter<'_>, spec: &CommandSpec) {
-    let Documentation { summary, since, group, complexity, flags, deprecated_since, replaced_by, .. } =
+    let Documentation { summary, since, group, flags, deprecated_since, replaced_by, .. } =
         *spec.documentation;
     reply.bulk(spec.name.as_bytes());
     let start = reply.begin_aggregate();
-    let texts = [
-        ("summary", Some(summary)),
-        ("since", Some(since)),
-        ("group", Some(group)),
-        ("complexity", complexity),
-    ];
+    let texts = [("summary", Some(summary)), ("since", Some(since)), ("group", Some(group))];
     let mut fields = optional_texts(reply, &texts);
     fields += simple_set(reply, "doc_flags", flags);
     fields += optional_texts(reply, &[("deprecated_since", deprecated_since), ("replaced_by", replaced_by)]);
-    let history = spec.documentation.history;
-    if !history.is_empty() {
-        fields += 1;
-        reply.bulk(b"history");
-        reply.set(history.len());
-        for (version, change) in history {
-            reply.array(2);
-            reply.bulk(version.as_bytes());
-            reply.bulk(change.as_bytes());
-        }
-    }
     fields += arguments(reply, spec.documentation.arguments);
     if !spec.subcommands.is_empty() {
         fields += 1;

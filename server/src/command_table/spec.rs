@@ -104,8 +104,6 @@ pub enum Find {
 /// Where one group of a command's keys is, and what the command does with them.
 #[derive(Debug)]
 pub struct KeySpec {
-    /// Redis's remark; may be empty.
-    pub notes: &'static str,
     /// What the command does with the keys.
     pub flags: &'static [KeyFlag],
     /// Where the search for the keys begins.
@@ -152,22 +150,18 @@ pub struct CommandSpec {
 /// What COMMAND DOCS says about a command.
 #[derive(Debug)]
 pub struct Documentation {
-    /// What it does, in a sentence.
+    /// What it does, in our own words. HELP shows it, too.
     pub summary: &'static str,
     /// The version of Redis that has it first; for holdfast's own commands the version of holdfast.
     pub since: &'static str,
     /// The group of commands that it belongs to.
     pub group: &'static str,
-    /// How its time grows with the data.
-    pub complexity: Option<&'static str>,
     /// For example `deprecated`.
     pub flags: &'static [&'static str],
     /// The version that advises against it.
     pub deprecated_since: Option<&'static str>,
     /// What to use instead.
     pub replaced_by: Option<&'static str>,
-    /// Versions that have changed it, and how.
-    pub history: &'static [(&'static str, &'static str)],
     /// Its arguments after the name.
     pub arguments: &'static [ArgumentSpec],
 }

@@ -19,16 +19,7 @@ pub fn slowlog(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             log.reset();
             reply.ok();
         }
-        (b"help", []) => help::reply(
-            reply,
-            "SLOWLOG",
-            &[
-                "GET [<count>]",
-                "    Return top <count> entries from the slowlog (default: 10, -1 mean all).",
-                "LEN",
-                "RESET",
-            ],
-        ),
+        (b"help", []) => help::reply(reply, arguments),
         _ => return Err(CommandError::unknown_subcommand(arguments)),
     }
     Ok(Next::Reply)
@@ -48,19 +39,7 @@ pub fn commandlog(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> 
             log_named(logs, kind)?.reset();
             reply.ok();
         }
-        (b"help", []) => help::reply(
-            reply,
-            "COMMANDLOG",
-            &[
-                "GET <count> <type>",
-                "    Return the newest <count> entries (-1: all) of slow, large-request or large-reply.",
-                "    Each has: id, time, microseconds or bytes, arguments, client's address, client's name.",
-                "LEN <type>",
-                "    Return the number of entries of this type.",
-                "RESET <type>",
-                "    Remove all entries of this type.",
-            ],
-        ),
+        (b"help", []) => help::reply(reply, arguments),
         _ => return Err(CommandError::unknown_subcommand(arguments)),
     }
     Ok(Next::Reply)

@@ -57,20 +57,7 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             holdfast_storage::reset_deferred_free_counts();
             reply.ok();
         }
-        (b"help", []) => help::reply(
-            reply,
-            "CONFIG",
-            &[
-                "GET <pattern>",
-                "    Return parameters matching the glob-like <pattern> and their values.",
-                "SET <directive> <value>",
-                "    Set the configuration <directive> to <value>.",
-                "RESETSTAT",
-                "    Reset statistics reported by the INFO command.",
-                "REWRITE",
-                "    Rewrite the configuration file.",
-            ],
-        ),
+        (b"help", []) => help::reply(reply, arguments),
         _ => return Err(CommandError::unknown_subcommand(arguments)),
     }
     Ok(Next::Reply)

@@ -97,8 +97,8 @@ pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     }
     if !context.session.login.is_authenticated {
         return Err(CommandError::Text(
-            "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
-             <pass> option can be used to authenticate the client and select the RESP protocol version at the same time"
+            "NOAUTH HELLO must be called with the client already authenticated. Send AUTH first, or add AUTH with a \
+             user and a password to HELLO."
                 .into(),
         ));
     }

@@ -11,6 +11,20 @@ use crate::config::DebugCommand;
 use crate::platform;
 use crate::resp::ReplyWriter;
 
+/// DEBUG has no rows for its subcommands, because ACL rules and COMMAND know it as one command.
+const HELP: [(&str, &str); 10] = [
+    ("DIGEST", "Computes one checksum over all data of this node."),
+    ("DIGEST-VALUE [<key> ...]", "Computes a checksum of each key's value."),
+    ("HELP", "Lists the subcommands of DEBUG."),
+    ("OBJECT <key>", "Shows a key's encoding, size and idle time, even after it has expired."),
+    ("PANIC", "Ends this node at once, as a bug would."),
+    ("PROTOCOL <type>", "Sends a sample of one RESP type, for testing a client's parser."),
+    ("SET-ACTIVE-EXPIRE (0|1)", "With 0, expired keys stay until a command touches them."),
+    ("SET-DISABLE-DENY-SCRIPTS (0|1)", "With 1, scripts may call the commands that have the flag noscript."),
+    ("SLEEP <seconds>", "Blocks this connection's worker thread, and so its other clients."),
+    ("SLOT-DIGEST <slot>", "Computes a checksum of one slot's data."),
+];
+
 /// DEBUG
 pub fn debug(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let arguments = context.call.arguments;
@@ -21,8 +35,8 @@ pub fn debug(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     };
     if !allowed {
         return Err(CommandError::Text(
-            "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local \
-             connection, otherwise you need to set this option in the configuration file, and then restart the server."
+            "ERR DEBUG command not allowed. Start the node with enable-debug-command yes, or with local for clients \
+             on its own machine."
                 .into(),
         ));
     }
@@ -87,25 +101,7 @@ pub fn debug(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"quicklist-packed-threshold" | b"listpack" | b"replybuffer" | b"change-repl-id", _) => {
             context.call.reply.ok()
         }
-        (b"help", []) => help::reply(
-            &mut context.call.reply,
-            "DEBUG",
-            &[
-                "DIGEST",
-                "DIGEST-VALUE <key> ...",
-                "OBJECT <key>",
-                "PANIC",
-                "PROTOCOL <type>",
-                "    Reply with a test value of the specified type. <type> can be: string,",
-                "    integer, double, bignum, null, array, set, map, attrib, push, verbatim,",
-                "    true, false.",
-                "SLEEP <seconds>",
-                "SLOT-DIGEST <slot>",
-                "SET-ACTIVE-EXPIRE (0|1)",
-                "SET-DISABLE-DENY-SCRIPTS (0|1)",
-                "    1: scripts may call commands that are not for scripts.",
-            ],
-        ),
+        (b"help", []) => help::write(&mut context.call.reply, "DEBUG", HELP.into_iter()),
         _ => return Err(CommandError::unknown_subcommand(arguments)),
     }
     Ok(Next::Reply)
@@ -159,8 +155,8 @@ fn protocol(reply: &mut ReplyWriter<'_>, kind: &[u8]) -> CommandResult {
         b"verbatim" => reply.verbatim(b"txt", b"This is a verbatim\nstring"),
         _ => {
             return Err(CommandError::Text(
-                "ERR Wrong protocol type name. Please use one of the following: \
-                 string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false"
+                "ERR Wrong protocol type name. The types are array, attrib, bignum, double, false, integer, map, null, \
+                 push, set, string, true and verbatim."
                     .into(),
             ));
         }

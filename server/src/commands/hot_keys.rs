@@ -14,19 +14,6 @@ use crate::platform;
 use crate::resp::{Arguments, ReplyWriter};
 use crate::route::is_of_own_shard;
 
-const HELP: &[&str] = &[
-    "START METRICS <count> [CPU] [NET] [COUNT <keys>] [DURATION <seconds>] [SAMPLE <ratio>] [SLOTS <count> <slot> ...]",
-    "    Begin to rank keys by the time of their commands (CPU), or by their bytes (NET).",
-    "    COUNT: how many keys GET shows (10). DURATION: stop after so long (never).",
-    "    SAMPLE: rank one command in so many (1). SLOTS: rank only keys of these slots.",
-    "STOP",
-    "    Stop ranking. GET still shows the result.",
-    "GET",
-    "    Show the totals and the keys that cost most.",
-    "RESET",
-    "    Forget the result, after STOP.",
-];
-
 /// HOTKEYS START|STOP|GET|RESET|HELP
 pub fn hotkeys(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let (arguments, node, now_ms) = (context.call.arguments, context.node, platform::monotonic_ms());
@@ -53,7 +40,7 @@ pub fn hotkeys(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
                 *search = None;
                 reply.ok();
             }
-            (b"help", _) => help::reply(reply, "HOTKEYS", HELP),
+            (b"help", _) => help::reply(reply, arguments),
             _ => return Err(CommandError::unknown_subcommand(arguments)),
         }
         Ok(Next::Reply)

@@ -41,11 +41,7 @@ pub fn latency(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"doctor", []) => {
             reply.verbatim(b"txt", context.node.latency.doctor().as_bytes());
         }
-        (b"help", []) => {
-            let lines =
-                ["DOCTOR", "HISTOGRAM [COMMAND ...]", "HISTORY <event>", "LATEST", "RESET [<event> ...]"];
-            help::reply(reply, "LATENCY", &lines);
-        }
+        (b"help", []) => help::reply(reply, arguments),
         _ => return Err(CommandError::unknown_subcommand(arguments)),
     }
     Ok(Next::Reply)

@@ -14,20 +14,6 @@ const DOCTOR: &[u8] =
     b"Memory is allocated by mimalloc, which is not examined here. MEMORY STATS has the totals, \
     MEMORY USAGE a key's share.\n";
 
-const HELP: &[&str] = &[
-    "DOCTOR",
-    "    Return memory problems reports.",
-    "MALLOC-STATS",
-    "    Return internal statistics report from the memory allocator.",
-    "PURGE",
-    "    Attempt to purge dirty pages for reclamation by the allocator.",
-    "STATS",
-    "    Return information about the memory usage of the server.",
-    "USAGE <key> [SAMPLES <count>]",
-    "    Return memory in bytes used by <key> and its value. Nested values are",
-    "    sampled up to <count> times (default: 5, 0 means sample all).",
-];
-
 /// The node's memory at one moment, in bytes.
 pub struct MemoryFigures {
     /// What counts for `maxmemory`: the sum of `startup`, `clients` and `dataset`.
@@ -135,7 +121,7 @@ pub fn memory(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         }
         b"malloc-stats" => reply.verbatim(b"txt", heap::report().as_bytes()),
         b"doctor" => reply.verbatim(b"txt", DOCTOR),
-        b"help" => help::reply(reply, "MEMORY", HELP),
+        b"help" => help::reply(reply, arguments),
         _ => return Err(CommandError::unknown_subcommand(arguments)),
     }
     Ok(Next::Reply)
@@ -238,6 +224,6 @@ mod tests {
         }
         let replies = client.call("EXEC");
         assert!(replies.starts_with("[nil OK [peak.allocated "), "{replies}");
-        assert!(replies.ends_with("Print this help.]]"), "{replies}");
+        assert!(replies.contains("USAGE <key> [SAMPLES <count>]"), "{replies}");
     }
 }

@@ -9,7 +9,7 @@ pub fn module(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, reply, .. } = context;
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"list", []) => reply.array(0),
-        (b"help", []) => help::reply(reply, "MODULE", &["LIST", "    Return a list of loaded modules."]),
+        (b"help", []) => help::reply(reply, arguments),
         _ => return Err(CommandError::unknown_subcommand(arguments)),
     }
     Ok(())

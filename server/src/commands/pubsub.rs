@@ -149,23 +149,7 @@ pub fn pubsub(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             }
         }
         (b"numpat", []) => reply.count(channels.count_of(SubscriptionKind::Pattern)),
-        (b"help", []) => help::reply(
-            reply,
-            "PUBSUB",
-            &[
-                "CHANNELS [<pattern>]",
-                "    Return the currently active channels matching a <pattern> (default: '*').",
-                "NUMPAT",
-                "    Return number of subscriptions to patterns.",
-                "NUMSUB [<channel> ...]",
-                "    Return the number of subscribers for the specified channels, excluding",
-                "    pattern subscriptions(default: no channels).",
-                "SHARDCHANNELS [<pattern>]",
-                "    Return the currently active shard level channels matching a <pattern> (default: '*').",
-                "SHARDNUMSUB [<shardchannel> ...]",
-                "    Return the number of subscribers for the specified shard level channel(s)",
-            ],
-        ),
+        (b"help", []) => help::reply(reply, arguments),
         _ => return Err(CommandError::subcommand_syntax(arguments)),
     }
     Ok(Next::Reply)

@@ -53,8 +53,7 @@ pub fn tracking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult {
     let before = node.tracking.of(client.id);
     if before.as_ref().is_some_and(|before| (before.mode == TrackingMode::Broadcast) != broadcasts) {
         return Err(text(
-            "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it with a \
-             different mode.",
+            "ERR You can't switch BCAST mode on/off while tracking is on. Send CLIENT TRACKING OFF first.",
         ));
     }
     if broadcasts && (opts_in || opts_out) {
@@ -68,8 +67,7 @@ pub fn tracking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult {
         || opts_out && mode_before == Some(TrackingMode::OptIn)
     {
         return Err(text(
-            "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a \
-             different mode.",
+            "ERR You can't switch OPTIN/OPTOUT mode while tracking is on. Send CLIENT TRACKING OFF first.",
         ));
     }
     let known = before.map(|before| before.prefixes).unwrap_or_default();

@@ -21,9 +21,7 @@ pub fn wait(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let timeout_ms = timeout(arguments[2])?;
     if context.node.is_replica() {
         return Err(CommandError::Text(
-            "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is \
-             configured to be writable (which is not the default) writes to replicas are just local and are not propagated."
-                .into(),
+            "ERR WAIT cannot be used with replica instances. Send it to the master.".into(),
         ));
     }
     let (node, protocol) = (context.node.clone(), context.session.protocol);

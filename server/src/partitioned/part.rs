@@ -15,6 +15,7 @@ use crate::command_table::CommandId;
 use crate::command_table::arguments::{integer, is};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
+use crate::commands::help;
 use crate::commands::sorted_sets::remove::remove_ranks;
 use crate::databases::Databases;
 use crate::partitioned_set::{DIRECTORY_SCORE, Directory, PART_COUNT, SetId, for_each_name, open_key_of};
@@ -33,6 +34,10 @@ const _: () =
 /// Theirs. [`CommandError::Partitioned`] for other commands.
 pub fn run(id: CommandId, context: &mut DataContext<'_, '_>) -> CommandResult {
     match id {
+        CommandId::HfPart | CommandId::HfZparts if is(context.arguments[1], "HELP") => {
+            help::reply(&mut context.reply, context.arguments);
+            Ok(())
+        }
         CommandId::HfPart => part(context),
         CommandId::HfZparts => zparts(context),
         _ => Err(CommandError::Partitioned),

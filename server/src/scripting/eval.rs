@@ -44,22 +44,7 @@ pub fn manage(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult {
         }
         (b"debug", [mode]) if mode.eq_ignore_ascii_case(b"no") => reply.ok(),
         (b"debug", [_]) => return Err(text("ERR holdfast has no debugger for scripts")),
-        (b"help", []) => help::reply(
-            reply,
-            "SCRIPT",
-            &[
-                "EXISTS <sha1> [<sha1> ...]",
-                "    Return information about the existence of the scripts in the script cache.",
-                "FLUSH [ASYNC|SYNC]",
-                "    Flush the Lua scripts cache.",
-                "KILL",
-                "    Kill the currently executing Lua script.",
-                "LOAD <script>",
-                "    Load a script into the scripts cache without executing it.",
-                "SHOW <sha1>",
-                "    Show a script from the scripts cache.",
-            ],
-        ),
+        (b"help", []) => help::reply(reply, arguments),
         _ => return Err(CommandError::unknown_subcommand(arguments)),
     }
     Ok(())

@@ -13,10 +13,9 @@ pub type RuleError = &'static str;
 
 pub const SYNTAX: RuleError = "Syntax error";
 const UNKNOWN: RuleError = "Unknown command or category name in ACL";
-const AFTER_ALL_KEYS: RuleError = "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any \
-    effect. Try 'resetkeys' to start with an empty list of patterns";
-const AFTER_ALL_CHANNELS: RuleError = "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have \
-    any effect. Try 'resetchannels' to start with an empty list of channels";
+const AFTER_ALL_KEYS: RuleError = "Adding a pattern after the * pattern changes nothing, because all keys are allowed. Put 'resetkeys' before it";
+const AFTER_ALL_CHANNELS: RuleError = "Adding a pattern after the * pattern changes nothing, because all channels are allowed. Put \
+    'resetchannels' before it";
 
 /// What may be done with a key, or what a command does with it. Neither: it only learns a type or a length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

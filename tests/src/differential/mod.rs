@@ -26,3 +26,5 @@ mod connection;
 pub mod pair;
 /// Shortens a sequence that shows a difference.
 pub mod shrink;
+
+pub use normalize::without_advice;

@@ -3,7 +3,7 @@
 
 use holdfast_server::command_table::{CommandId, Flag};
 
-use super::normalize::{normalized, unit_of_time_ms};
+use super::normalize::{normalized, unit_of_time_ms, without_advice};
 use super::reply::Reply;
 use super::step::Words;
 
@@ -125,7 +125,7 @@ fn is_about_fields(ours: &str, theirs: &str) -> bool {
 /// does. Valkey leaves its name out.
 fn same_script_error(ours: &str, theirs: &str) -> bool {
     let messages = ours.split_once(" script: ").zip(theirs.split_once(" script: on @"));
-    ours == theirs
+    without_advice(ours) == without_advice(theirs)
         || is_about_fields(ours, theirs)
         || messages.is_some_and(|((ours, _), (theirs, _))| ours == theirs)
 }

@@ -54,8 +54,7 @@ struct Redis {
 }
 
 impl Redis {
-    /// Starts redis-server 7.0, from which holdfast's table was generated. `None` when this version is not
-    /// installed.
+    /// Starts redis-server 7.0. `None` when this version is not installed.
     fn start() -> Option<Self> {
         let version = Command::new("redis-server").arg("--version").output().ok()?;
         if !String::from_utf8_lossy(&version.stdout).contains("v=7.0.") {
@@ -71,15 +70,35 @@ impl Redis {
     }
 }
 
+/// Commands of Redis 7.0 that have other arguments or flags in the versions that holdfast follows.
+const CHANGED_AFTER_7_0: &str = "acl|log bitcount bitop blmove blpop brpop brpoplpush bzpopmax bzpopmin client|kill \
+    client|list geosearch geosearchstore hscan set wait xadd xreadgroup xtrim zinter zinterstore zrank zrevrank zscan \
+    zunion zunionstore";
+
 /// Whether redis-server 7.0 does not have the command, or has it with other arguments.
 fn is_newer(spec: &CommandSpec) -> bool {
-    let documentation = spec.documentation;
-    let changes = documentation.history.iter().map(|(version, _)| *version);
-    let is_after_7_0 = |version: &str| {
-        let mut numbers = version.split('.').map(|number| number.parse::<u32>().expect("a version"));
-        (numbers.next(), numbers.next()) > (Some(7), Some(0))
-    };
-    spec.name.starts_with("hf.") || changes.chain([documentation.since]).any(is_after_7_0)
+    let mut since =
+        spec.documentation.since.split('.').map(|number| number.parse::<u32>().expect("a version"));
+    spec.name.starts_with("hf.")
+        || (since.next(), since.next()) > (Some(7), Some(0))
+        || CHANGED_AFTER_7_0.split(' ').any(|name| name == spec.name)
+}
+
+/// Keeps what clients compute with. Sentences are each project's own, and subcommands are compared on their
+/// own.
+fn facts(value: Value) -> Value {
+    const LEFT_OUT: [&[u8]; 6] =
+        [b"summary", b"replaced_by", b"complexity", b"history", b"notes", b"subcommands"];
+    let is_fact = |name: &Value| !matches!(name, Value::Text(_, name) if LEFT_OUT.contains(&name.as_slice()));
+    match value {
+        Value::Text(..) => value,
+        Value::Array(elements) => Value::Array(elements.into_iter().map(facts).collect()),
+        Value::Set(elements) => Value::Set(elements.into_iter().map(facts).collect()),
+        Value::Map(fields) => {
+            let kept = fields.into_iter().filter(|(name, _)| is_fact(name));
+            Value::Map(kept.map(|(name, value)| (name, facts(value))).collect())
+        }
+    }
 }
 
 fn each(visit: impl FnMut(&'static CommandSpec)) {
@@ -87,7 +106,7 @@ fn each(visit: impl FnMut(&'static CommandSpec)) {
 }
 
 #[test]
-fn every_command_and_subcommand_is_described_as_redis_server_describes_it() {
+fn every_command_and_subcommand_has_the_arity_flags_keys_and_syntax_of_redis_server() {
     let Some(mut redis) = Redis::start() else {
         return skip_test("no redis-server 7.0 is installed (package redis-server)");
     };
@@ -112,27 +131,17 @@ fn every_command_and_subcommand_is_described_as_redis_server_describes_it() {
         }
         assert_eq!(
             Value::Array(vec![ours(|reply| info(reply, &bare))]),
-            Value::Array(theirs),
+            facts(Value::Array(theirs)),
             "{}",
             spec.name
         );
 
-        let Value::Map(theirs) = redis.ask(&["COMMAND", "DOCS", spec.name]) else { panic!("{}", spec.name) };
+        let theirs = redis.ask(&["COMMAND", "DOCS", spec.name]);
         let ours = ours(|reply| {
             reply.map(1);
             docs(reply, spec);
         });
-        let without_subcommands = |entry: (Value, Value)| match entry {
-            (name, Value::Map(fields)) => {
-                let is_other = |field: &(Value, Value)| field.0 != Value::Text(b'$', b"subcommands".to_vec());
-                (name, Value::Map(fields.into_iter().filter(is_other).collect()))
-            }
-            other => other,
-        };
-        let Value::Map(ours) = ours else { panic!("a map") };
-        let ours: Vec<_> = ours.into_iter().map(without_subcommands).collect();
-        let theirs: Vec<_> = theirs.into_iter().map(without_subcommands).collect();
-        assert_eq!(ours, theirs, "{}", spec.name);
+        assert_eq!(facts(ours), facts(theirs), "{}", spec.name);
         compared += 1;
     });
     assert!(compared > 200, "{compared}");

@@ -14,33 +14,6 @@ use crate::resp::{Arguments, ReplyWriter};
 use crate::users::{Selector, Subject, User, lines};
 use crate::{permission, platform};
 
-const HELP: &[&str] = &[
-    "CAT [<category>]",
-    "    List all commands that belong to <category>, or all command categories.",
-    "DELUSER <username> [<username> ...]",
-    "    Delete users, on all nodes.",
-    "DRYRUN <username> <command> [<arg> ...]",
-    "    Tell whether the user may run the command, without running it.",
-    "GETUSER <username>",
-    "    Get the user's details.",
-    "GENPASS [<bits>]",
-    "    Generate a secure password of 256 bits, or of <bits>.",
-    "LIST",
-    "    Show users details in config file format.",
-    "LOAD",
-    "    Replace the users of all nodes by those in this node's ACL file.",
-    "LOG [<count> | RESET]",
-    "    Show what this node has refused.",
-    "SAVE",
-    "    Write the users to this node's ACL file.",
-    "SETUSER <username> <rule> [<rule> ...]",
-    "    Create or modify a user, on all nodes.",
-    "USERS",
-    "    List all the registered usernames.",
-    "WHOAMI",
-    "    Return the current connection username.",
-];
-
 /// ACL subcommand …
 pub fn acl(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let (arguments, node) = (context.call.arguments, context.node);
@@ -90,7 +63,7 @@ pub fn acl(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             reply.array(entries.len());
             entries.iter().for_each(|entry| write_denial(reply, entry, now_ms));
         }
-        (b"help", []) => help::reply(reply, "ACL", HELP),
+        (b"help", []) => help::reply(reply, arguments),
         _ => return Err(CommandError::subcommand_syntax(arguments)),
     }
     Ok(Next::Reply)

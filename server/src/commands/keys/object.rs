@@ -17,7 +17,7 @@ pub fn object(context: &mut DataContext<'_, '_>) -> CommandResult {
     let subcommand = arguments[1].to_ascii_lowercase();
     let key = match (subcommand.as_slice(), &arguments[2..]) {
         (b"help", []) => {
-            help::reply(reply, "OBJECT", OBJECT_HELP);
+            help::reply(reply, arguments);
             return Ok(());
         }
         (b"encoding" | b"refcount" | b"idletime" | b"freq", &[key]) => key,
@@ -42,28 +42,12 @@ pub fn object(context: &mut DataContext<'_, '_>) -> CommandResult {
             reply.count(data.keyspace(key).frequency(key, data.now_ms()).unwrap_or(0).into());
         }
         _ => {
-            let text = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
-                        switching between policies at runtime LRU and LFU data will take some time to adjust.";
+            let text = "ERR An LFU maxmemory policy is not selected, so uses of keys are not counted.";
             return Err(CommandError::Text(text.into()));
         }
     }
     Ok(())
 }
-
-const OBJECT_HELP: &[&str] = &[
-    "ENCODING <key>",
-    "    Return the kind of internal representation used in order to store the value",
-    "    associated with a <key>.",
-    "FREQ <key>",
-    "    Return the access frequency index of the <key>. The returned integer is",
-    "    proportional to the logarithm of the recent access frequency of the key.",
-    "IDLETIME <key>",
-    "    Return the idle time of the <key>, that is the approximated number of",
-    "    seconds elapsed since the last access to the key.",
-    "REFCOUNT <key>",
-    "    Return the number of references of the value associated with the specified",
-    "    <key>.",
-];
 
 /// MEMORY USAGE key [SAMPLES count]
 pub fn memory_usage(context: &mut DataContext<'_, '_>) -> CommandResult {

@@ -329,7 +329,8 @@ fn help_is_given_line_by_line() {
     let mut reply = tester.run("OBJECT HELP");
     let lines = reply.elements().expect("an array");
     assert_eq!(lines[1], Reply::Simple("ENCODING <key>".to_owned()));
-    assert_eq!(lines.last(), Some(&Reply::Simple("    Print this help.".to_owned())));
+    let refcount = crate::command_table::command_replies::named(b"object|refcount").expect("a row");
+    assert_eq!(lines.last(), Some(&Reply::Simple(format!("    {}", refcount.documentation.summary))));
     tester.run("RPUSH l a b c");
     let Reply::Integer(bytes) = tester.run("MEMORY USAGE l SAMPLES 0") else { panic!("a number of bytes") };
     assert!((1..1000).contains(&bytes), "{bytes}");

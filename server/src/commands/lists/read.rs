@@ -82,8 +82,8 @@ impl LposOptions {
     }
 }
 
-const RANK_ZERO: &str = "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \
-                         negative to start from the end of the list";
+const RANK_ZERO: &str =
+    "ERR RANK can't be zero: 1 is the match nearest to the head, and -1 the one nearest to the tail";
 
 /// LPOS key element [RANK rank] [COUNT matches] [MAXLEN length]
 pub fn lpos(context: &mut DataContext<'_, '_>) -> CommandResult {

@@ -41,7 +41,7 @@ pub fn xgroup(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let text = |text: &'static str| CommandError::Text(text.into());
     if is(arguments[1], "HELP") {
-        help::reply(reply, "XGROUP", HELP);
+        help::reply(reply, arguments);
         return Ok(());
     }
     let &[_, subcommand, key, name, ..] = *arguments else {
@@ -69,8 +69,7 @@ pub fn xgroup(context: &mut DataContext<'_, '_>) -> CommandResult {
     let stream = data.stream(key)?;
     if stream.is_none() && !makes_stream {
         return Err(text(
-            "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM \
-             option to create an empty stream automatically.",
+            "ERR The XGROUP subcommand requires the key to exist. XGROUP CREATE makes the stream if you add MKSTREAM.",
         ));
     }
     let group = stream.and_then(|stream| stream.group(name));
@@ -124,23 +123,6 @@ pub fn xgroup(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     Ok(())
 }
-
-const HELP: &[&str] = &[
-    "CREATE <key> <groupname> <id|$> [option]",
-    "    Create a new consumer group. Options are:",
-    "    * MKSTREAM",
-    "      Create the empty stream if it does not exist.",
-    "    * ENTRIESREAD entries_read",
-    "      Set the group's entries_read counter (internal use).",
-    "CREATECONSUMER <key> <groupname> <consumer>",
-    "    Create a new consumer in the specified group.",
-    "DELCONSUMER <key> <groupname> <consumer>",
-    "    Remove the specified consumer.",
-    "DESTROY <key> <groupname>",
-    "    Remove the specified group.",
-    "SETID <key> <groupname> <id|$> [ENTRIESREAD entries_read]",
-    "    Set the current group ID and entries_read counter.",
-];
 
 /// XACK key group id [id …]
 pub fn xack(context: &mut DataContext<'_, '_>) -> CommandResult {

@@ -20,7 +20,7 @@ pub fn xinfo(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let subcommand = arguments[1];
     if is(subcommand, "HELP") {
-        help::reply(reply, "XINFO", HELP);
+        help::reply(reply, arguments);
         return Ok(());
     }
     let &[_, _, key, ref options @ ..] = *arguments else {
@@ -55,15 +55,6 @@ pub fn xinfo(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     Ok(())
 }
-
-const HELP: &[&str] = &[
-    "CONSUMERS <key> <groupname>",
-    "    Show consumers of <groupname>.",
-    "GROUPS <key>",
-    "    Show the stream consumer groups.",
-    "STREAM <key> [FULL [COUNT <count>]",
-    "    Show information about the stream.",
-];
 
 fn entry_or_null(reply: &mut ReplyWriter<'_>, entry: Option<StreamEntry<'_>>) {
     match entry {

@@ -147,9 +147,8 @@ fn read_from(
             let sign = char::from(*sign);
             Err(CommandError::Text(
                 format!(
-                    "ERR The {sign} ID is meaningless in the context of XREADGROUP: you want to read the history \
-                     of this consumer by specifying a proper ID, or use the > ID to get new messages. The {sign} ID \
-                     would just return an empty result set."
+                    "ERR The {sign} ID is meaningless in the context of XREADGROUP: give > for new entries, or an ID for \
+                     the consumer's pending entries after it."
                 )
                 .into(),
             ))

@@ -3,9 +3,35 @@
 
 use super::reply::Reply;
 
+/// The ends of the first clauses of long errors. Clients match the clause; the advice after it is in
+/// holdfast's own words.
+const FIRST_CLAUSES: [&str; 7] = [
+    "LFU maxmemory policy is not selected",
+    "RANK can't be zero",
+    "requires the key to exist",
+    "meaningless in the context of XREADGROUP",
+    "switch BCAST mode on/off",
+    "switch OPTIN/OPTOUT mode",
+    "pattern after the * pattern",
+];
+
+/// An error's text without the advice that each server words in its own way.
+pub fn without_advice(error: &str) -> &str {
+    let end = FIRST_CLAUSES.iter().find_map(|clause| Some(error.find(clause)? + clause.len()));
+    &error[..end.unwrap_or(error.len())]
+}
+
+fn forget_advice(reply: &mut Reply) {
+    match reply {
+        Reply::Error(text) => text.truncate(without_advice(text).len()),
+        other => other.elements().into_iter().flatten().for_each(forget_advice),
+    }
+}
+
 /// Makes the reply to the command `words` comparable.
 pub fn normalized(words: &[Vec<u8>], mut reply: Reply) -> Reply {
     let name = words[0].to_ascii_lowercase();
+    forget_advice(&mut reply);
     if name.starts_with(b"z") || name.starts_with(b"bz") {
         unify_scores(&mut reply);
     }

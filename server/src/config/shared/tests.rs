@@ -37,20 +37,26 @@ fn options_win_over_the_file_and_the_file_over_the_defaults() {
 }
 
 #[test]
-fn debians_redis_conf_is_accepted() {
-    let text = std::fs::read_to_string("/etc/redis/redis.conf").unwrap_or_else(|_| DEBIAN.to_owned());
-    for text in [DEBIAN, &text] {
-        let (_directory, path) = written(text);
-        let config = load(&[&path]).unwrap();
-        assert_eq!(config.snapshot().bind, ["127.0.0.1", "-::1"]);
-        assert!(config.not_needed().iter().any(|note| note.contains("'rdbcompression'")));
-        let count = config.not_needed().len();
-        assert!((40..80).contains(&count), "{count}");
-    }
+fn a_redis_conf_is_accepted_with_notes_on_what_is_not_needed() {
+    let (_directory, path) = written("bind 127.0.0.1 -::1\nsave 900 1\nrdbcompression yes\nmaxmemory 1gb\n");
+    let config = load(&[&path]).unwrap();
+    assert_eq!(config.snapshot().bind, ["127.0.0.1", "-::1"]);
+    assert!(config.not_needed().iter().any(|note| note.contains("'rdbcompression'")));
+    assert!(!config.not_needed().iter().any(|note| note.contains("'maxmemory'")));
 }
 
-/// The directives of Debian 12's /etc/redis/redis.conf (redis 7.0.15).
-const DEBIAN: &str = include_str!("debian-redis.conf");
+#[test]
+fn debians_redis_conf_is_accepted() {
+    let text = match std::fs::read_to_string("/etc/redis/redis.conf") {
+        Ok(text) => text,
+        Err(error) => {
+            return crate::skip::skip_test(format!("/etc/redis/redis.conf (package redis-server): {error}"));
+        }
+    };
+    let (_directory, path) = written(&text);
+    let count = load(&[&path]).unwrap().not_needed().len();
+    assert!((30..80).contains(&count), "{count}");
+}
 
 #[test]
 fn the_directives_of_valkey_9_and_redis_8_are_accepted_with_a_note() {
