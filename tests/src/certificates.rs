@@ -17,7 +17,7 @@ pub fn make_certificates(directory: &Path) {
         new stranger -x509 -days 2 -out stranger.crt
         for name in node client; do
             new $name -out $name.csr
-            printf 'subjectAltName=IP:127.0.0.1' > names
+            printf 'subjectAltName=IP:127.0.0.1,DNS:*.shop-nodes.default.svc,URI:spiffe://shop/%s' $name > names
             openssl x509 -req -in $name.csr -CA ca.crt -CAkey ca.key -CAcreateserial -days 2 -extfile names -out $name.crt 2>&1
         done";
     let output = Command::new("bash").args(["-euc", script]).current_dir(directory).output();

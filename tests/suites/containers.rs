@@ -4,13 +4,13 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use holdfast_tests::client::{Client, Reply};
+use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{PATIENCE, text_of, wait_for};
 use holdfast_tests::skip::skip_test;
 use holdfast_tests::{peers, ports, web};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const IMAGE: &str = concat!("localhost/holdfast:", env!("CARGO_PKG_VERSION"));
 const PASSWORD: &str = r#"a 'pass"word \n for tests\"#;
@@ -103,35 +103,36 @@ impl Drop for Podman {
     }
 }
 
-/// Waits until one of the nodes answers for each key as `is_right` says.
-fn wait_for_keys(nodes: &[SocketAddr], command: &str, is_right: impl Fn(&Reply) -> bool) {
+/// Waits until one of the nodes gives this answer for each key. `options` are those of redis-cli.
+fn wait_for_keys(nodes: &[SocketAddr], options: &[&str], command: &str, wanted: &str) {
     for key in 0..KEYS {
         let ask = |node: &SocketAddr| {
-            let mut client = Client::connect_to(*node, Duration::from_secs(2))?;
-            client.try_call(&["AUTH", PASSWORD])?;
-            client.try_call(&command.replace('#', &key.to_string()).split(' ').collect::<Vec<_>>())
+            let mut cli = Command::new("timeout");
+            cli.args(["5", "redis-cli", "-h", &node.ip().to_string(), "-p", &node.port().to_string()]);
+            cli.args(options).args(command.replace('#', &key.to_string()).split(' '));
+            text_of(&cli.env("REDISCLI_AUTH", PASSWORD).output().expect("redis-cli is installed"))
         };
         wait_for(command, PATIENCE, || {
             let replies: Vec<_> = nodes.iter().map(ask).collect();
-            (!replies.iter().flatten().any(&is_right)).then(|| format!("{replies:?}"))
+            (!replies.iter().any(|reply| reply.trim() == wanted)).then(|| format!("{replies:?}"))
         });
     }
 }
 
 /// Writes, lets `replace` kill and start all containers, and finds the writes at new addresses.
-fn replace_all(podman: &Podman, names: &[String], replace: impl FnOnce()) {
+fn replace_all(podman: &Podman, names: &[String], options: &[&str], replace: impl FnOnce()) {
     let old = podman.addresses(names);
-    wait_for_keys(&old, "SET before:# kept", Reply::is_ok);
+    wait_for_keys(&old, options, "SET before:# kept", "OK");
     let began = Instant::now();
     replace();
     let (started, new) = (began.elapsed(), podman.addresses(names));
     assert!(old.iter().zip(&new).all(|(old, new)| old != new), "{old:?} became {new:?}");
-    wait_for_keys(&new, "SET after:# new", Reply::is_ok);
+    wait_for_keys(&new, options, "SET after:# new", "OK");
     println!(
         "containers were replaced after {started:.1?}, all shards took writes after {:.1?}",
         began.elapsed()
     );
-    wait_for_keys(&new, "GET before:#", |reply| reply.flat() == "kept");
+    wait_for_keys(&new, options, "GET before:#", "kept");
     for node in new {
         wait_for("/readyz", PATIENCE, || {
             Some(web::curl(&[&format!("{}:9000/readyz", node.ip())]))
@@ -160,7 +161,7 @@ fn compose(podman: &Podman) {
     up("any 1 machine may fail");
     assert!(web::get(podman.page_port, "/").1.contains("<title>holdfast"));
     let names = ["a1", "b1", "c1", "a2", "b2", "c2"].map(|name| format!("try_{name}_1"));
-    replace_all(podman, &names, || {
+    replace_all(podman, &names, &[], || {
         podman.run(&["podman", "rm", "--all", "--force", "--time", "0"]);
         up("nothing was changed");
     });
@@ -213,6 +214,14 @@ fn pods(podman: &Podman, helm: &str) {
     let of_kind =
         |kind: &str| objects.iter().find(|object| object["kind"] == kind).expect("it is in the chart");
     assert_eq!(of_kind("PodDisruptionBudget")["spec"]["maxUnavailable"], 1);
+    let is_for_bus = |rule: &&Value| rule["ports"].to_string().contains("17000");
+    let rules = of_kind("NetworkPolicy")["spec"]["ingress"].as_array().expect("rules");
+    let may_use_bus: Vec<&Value> = rules.iter().filter(is_for_bus).map(|rule| &rule["from"]).collect();
+    assert_eq!(may_use_bus, [&json!([{"podSelector": of_kind("StatefulSet")["spec"]["selector"]}])]);
+    assert!(
+        rules.iter().all(|rule| rule["from"][0].is_object() && rule["ports"][0].is_object()),
+        "{rules:?}"
+    );
     let config = podman.folder.join("config");
     std::fs::create_dir_all(&config).expect("a folder");
     let text = of_kind("ConfigMap")["data"]["holdfast.conf"].as_str().expect("a file");
@@ -250,14 +259,19 @@ fn pods(podman: &Podman, helm: &str) {
         }
     };
     start_all([101, 102, 103, 104, 105, 106]);
-    let created = run("--rm", &[], container_of(of_kind("Job"), &[]));
+    let authority = format!("--volume={shown}/ca.crt:/tls/ca.crt:ro");
+    let created = run("--rm", std::slice::from_ref(&authority), container_of(of_kind("Job"), &[]));
     assert!(created.contains("any 1 machine may fail"), "{created}");
-    // The check before an upgrade comes without TLS, although the nodes announce their ports for it.
+    let plain =
+        Client::connect(podman.addresses(&names)[0]).and_then(|mut client| client.try_call(&["PING"]));
+    assert!(plain.is_err(), "a port is without TLS: {plain:?}");
     let upgrade = chart(podman, helm, "--is-upgrade", "tlsSecret=tls");
     let check = upgrade.iter().find(|object| object["kind"] == "Job").expect("it is in the chart");
-    let check =
-        [&["podman", "run", "--rm", "--network=pods"].map(str::to_owned), &container_of(check, &[])[..]]
-            .concat();
+    let check = [
+        &["podman", "run", "--rm", "--network=pods", &authority].map(str::to_owned),
+        &container_of(check, &[])[..],
+    ]
+    .concat();
     wait_for("the check to find only that the test's certificate ends soon", PATIENCE, || {
         match podman.try_run(&check) {
             Err(text) if text.starts_with("PROBLEM  6 things need attention; all slots are served") => None,
@@ -266,7 +280,7 @@ fn pods(podman: &Podman, helm: &str) {
     });
     // First no node is where one was, then each is where another one was.
     for hosts in [[111, 112, 113, 114, 115, 116], [112, 113, 114, 115, 116, 111]] {
-        replace_all(podman, &names, || {
+        replace_all(podman, &names, &["--tls", "--insecure"], || {
             podman.run(&["podman", "rm", "--all", "--force", "--time", "0"]);
             start_all(hosts);
         });

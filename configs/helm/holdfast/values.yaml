@@ -26,9 +26,18 @@ config: |
   io-threads 2
   wal-retain-size 1gb
 
-# A Secret of type kubernetes.io/tls. With it clients speak TLS on port 7100, and are sent there by host name. The certificate needs the
-# name *.RELEASE-nodes.NAMESPACE.svc.
+# A Secret of type kubernetes.io/tls. With it port 7000 speaks only TLS, and clients are sent there by host name. The certificate needs
+# the names RELEASE.NAMESPACE.svc and *.RELEASE-nodes.NAMESPACE.svc. Choose before the installation.
 tlsSecret: ""
+# The key in that Secret with the certificate's authority, for the chart's jobs; "" for a public authority.
+tlsAuthority: ca.crt
+
+# Only the nodes reach each other's bus. The two lists are the "from" of a NetworkPolicy's rule: by default all pods of this namespace.
+networkPolicy:
+  enabled: true
+  clients: [{podSelector: {}}]
+  # For a Prometheus elsewhere: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
+  metrics: [{podSelector: {}}]
 
 # A Secret whose keys become environment variables: AWS_ACCESS_KEY_ID and so on, for `archive s3://...`.
 environmentSecret: ""

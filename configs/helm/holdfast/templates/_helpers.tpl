@@ -25,8 +25,13 @@ capabilities: {drop: [ALL]}
 seccompProfile: {type: RuntimeDefault}
 {{- end }}
 
+{{- define "holdfast.jobs" -}}
+app.kubernetes.io/name: holdfast-job
+app.kubernetes.io/instance: {{ quote .Release.Name }}
+{{- end }}
+
 {{- define "holdfast.conf" -}}
-port 7000
+{{ if .Values.tlsSecret }}tls-port{{ else }}port{{ end }} 7000
 dir /data/node
 metrics-port 9000
 metrics-bind * -::*
@@ -35,8 +40,7 @@ cluster-enabled yes
 cluster-seeds {{ include "holdfast.nodes" . }}
 maxmemory {{ if kindIs "float64" .Values.maxmemory }}{{ int64 .Values.maxmemory }}{{ else }}{{ .Values.maxmemory }}{{ end }}
 {{- if .Values.tlsSecret }}
-tls-port 7100
-tls-cluster yes
+port 0
 tls-auth-clients no
 tls-cert-file /tls/tls.crt
 tls-key-file /tls/tls.key

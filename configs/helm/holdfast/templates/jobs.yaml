@@ -15,6 +15,8 @@ metadata:
 spec:
   backoffLimit: {{ if .Release.IsInstall }}3{{ else }}0{{ end }}
   template:
+    metadata:
+      labels: {{- include "holdfast.jobs" . | nindent 8 }}
     spec:
       restartPolicy: Never
       automountServiceAccountToken: false
@@ -36,6 +38,17 @@ spec:
             - status
             - --host={{ .Release.Name }}-0.{{ include "holdfast.nodes" . }}
             {{- end }}
+            {{- if .Values.tlsSecret }}
+            - {{ if .Values.tlsAuthority }}--cacert=/tls/{{ .Values.tlsAuthority }}{{ else }}--tls{{ end }}
+            {{- end }}
           env:
             - {name: HOLDFAST_PASSWORD, valueFrom: {secretKeyRef: {name: {{ quote .Values.secret }}, key: password}}}
           securityContext: {{- include "holdfast.security" . | nindent 12 }}
+          {{- if and .Values.tlsSecret .Values.tlsAuthority }}
+          volumeMounts: [{name: tls, mountPath: /tls}]
+      volumes:
+        - name: tls
+          secret:
+            secretName: {{ quote .Values.tlsSecret }}
+            items: [{key: {{ quote .Values.tlsAuthority }}, path: {{ quote .Values.tlsAuthority }}}]
+          {{- end }}

@@ -21,4 +21,4 @@ metadata:
 spec:
   selector: {{- include "holdfast.selector" . | nindent 4 }}
   ports:
-    - {name: redis, port: {{ if .Values.tlsSecret }}7100{{ else }}7000{{ end }}}
+    - {name: redis, port: 7000}

@@ -1,0 +1,29 @@
+{{- if .Values.networkPolicy.enabled }}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ quote .Release.Name }}
+  labels: {{- include "holdfast.selector" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "holdfast.selector" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: 7000}, {port: 17000}]
+      from:
+        - podSelector:
+            matchLabels: {{- include "holdfast.selector" . | nindent 14 }}
+    - ports: [{port: 7000}]
+      from:
+        - podSelector:
+            matchLabels: {{- include "holdfast.jobs" . | nindent 14 }}
+    {{- /* A rule with an empty list would let all in. */}}
+    {{- with .Values.networkPolicy.clients }}
+    - ports: [{port: 7000}]
+      from: {{ toJson . }}
+    {{- end }}
+    {{- with .Values.networkPolicy.metrics }}
+    - ports: [{port: 9000}]
+      from: {{ toJson . }}
+    {{- end }}
+{{- end }}
