@@ -437,3 +437,14 @@ tests:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 11m
         exp_samples: [{labels: '{alertname="HoldfastStartsSlowly"}', value: 1}]
+  - name: guessed passwords on one node, and a typing error on another
+    interval: 5s
+    input_series:
+      - {series: 'redis_acl_access_denied_auth_total{job="holdfast", instance="a"}', values: 0 0 10000x99}
+      - {series: 'redis_acl_access_denied_auth_total{job="holdfast", instance="b"}', values: 0 0 3x99}
+      - {series: 'holdfast_build_info{job="holdfast", instance="a"}', values: 1x999}
+      - {series: 'holdfast_build_info{job="holdfast", instance="b"}', values: 1x999}
+    promql_expr_test:
+      - expr: group by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastLoginsFail", instance="a"}', value: 1}]

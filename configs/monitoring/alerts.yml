@@ -247,3 +247,9 @@ groups:
         annotations:
           summary: "The TLS certificate of {{ $labels.instance }} ends within a week, or has ended"
           runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastcertificateends
+      - alert: HoldfastLoginsFail
+        expr: increase(redis_acl_access_denied_auth_total[5m]) > 20 and on (job, instance) holdfast_build_info
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has refused many passwords within five minutes"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastloginsfail
