@@ -7,12 +7,12 @@ use holdfast_ids::DatabaseId;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::slots::{LockedSlots, Refusal};
 
-use crate::audit;
+use crate::audit::AuditedCommand;
 use crate::command_table::arguments::integer;
 use crate::command_table::errors::CommandError;
 use crate::command_table::keys::{KeyIndexes, key_indexes_with_spec};
 use crate::command_table::{CommandId, CommandSpec, Flag, RowNumber, resolve};
-use crate::commands::context::{CommandResult, DataContext, Next, NodeContext};
+use crate::commands::context::{CommandResult, DataContext, Next, NodeContext, log_outcome};
 use crate::commands::locks;
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::dispatch::{Handler, handler};
@@ -101,9 +101,10 @@ impl<'c> Call<'c> {
         elsewhere: impl FnOnce(&mut Session, &mut DataContext<'c, '_>) -> CommandResult<Next>,
     ) -> CommandResult<Next> {
         context.arguments = self.words;
+        let mut audited = None;
         match self.handler.uses_declared_keys() {
             true => self.expire_keys(node, context.data),
-            false => audit::log_command(self.spec, self.words, &session.info),
+            false => audited = AuditedCommand::of(self.spec, self.words, &session.info),
         }
         let here = match self.handler {
             // Nearly all requests.
@@ -124,9 +125,13 @@ impl<'c> Call<'c> {
         if matches!(self.id, CommandId::Flushall | CommandId::Flushdb) {
             node.tracking.on_flush();
         }
-        match context.data.take_refusal() {
+        let result = match context.data.take_refusal() {
             None => result,
             Some(why) => Err(refused_change(context, why)),
+        };
+        match audited {
+            None => result,
+            Some(command) => log_outcome(command, result),
         }
     }
 

@@ -38,6 +38,8 @@ pub struct ClientInfo {
     pub last_command_at_ms: AtomicU64,
     /// The name from CLIENT SETNAME; empty for none.
     pub name: Mutex<Vec<u8>>,
+    /// Whether it has finished its TLS handshake, and has logged in or need not.
+    pub is_logged_in: AtomicBool,
     /// The name of its user.
     pub user: Mutex<Arc<str>>,
     /// Name and version of the client's library (CLIENT SETINFO LIB-NAME and LIB-VER).
@@ -284,6 +286,8 @@ const DISCONNECTED: usize = usize::MAX;
 pub struct Clients {
     next_id: AtomicU64,
     connected: Mutex<BTreeMap<u64, Arc<ClientInfo>>>,
+    /// The ids of the clients that may not have logged in yet, and since when; monotonic clock, ms.
+    awaited_logins: Mutex<BTreeMap<u64, u64>>,
     /// Memory of all clients, as last counted for each.
     memory_bytes: AtomicUsize,
     /// Clients that were disconnected because of `maxmemory-clients`.
@@ -295,7 +299,30 @@ impl Clients {
     pub fn connect(&self, address: SocketAddr, local_address: SocketAddr, now_ms: u64) -> Arc<ClientInfo> {
         let info = self.new_client(address, local_address, now_ms);
         self.connected.lock().insert(info.id, info.clone());
+        self.await_login(info.id);
         info
+    }
+
+    /// Begins the time that a client has to log in.
+    pub fn await_login(&self, id: u64) {
+        self.awaited_logins.lock().insert(id, platform::monotonic_ms());
+    }
+
+    /// Disconnects the clients that have not logged in within `timeout_ms` (0: no limit), and returns them.
+    /// `now_ms` is of the monotonic clock.
+    pub fn close_late_logins(&self, timeout_ms: u64, now_ms: u64) -> Vec<Arc<ClientInfo>> {
+        let mut late = Vec::new();
+        self.awaited_logins.lock().retain(|&id, since_ms| {
+            let client = self.get(id).filter(|client| !client.is_logged_in.load(Ordering::Relaxed));
+            let Some(client) = client else { return false };
+            let has_time = timeout_ms == 0 || now_ms.saturating_sub(*since_ms) < timeout_ms;
+            if !has_time {
+                client.kill();
+                late.push(client);
+            }
+            has_time
+        });
+        late
     }
 
     /// Stands for the other nodes, when they ask this one to run commands. It is in no list, and cannot be
@@ -313,6 +340,7 @@ impl Clients {
             connected_at_ms: now_ms,
             last_command_at_ms: AtomicU64::new(now_ms),
             name: Mutex::default(),
+            is_logged_in: AtomicBool::new(false),
             user: Mutex::new(crate::users::DEFAULT.into()),
             library: Mutex::default(),
             last_command: AtomicUsize::new(0),

@@ -149,7 +149,7 @@ pub fn shorten(arguments: Arguments<'_>) -> Vec<Vec<u8>> {
         .iter()
         .enumerate()
         .map(|(index, word)| match word.len() {
-            _ if hidden.contains(&index) => secrets::REDACTED.to_vec(),
+            _ if hidden.binary_search(&index).is_ok() => secrets::REDACTED.to_vec(),
             0..=ARGUMENT_BYTES_MAX => word.to_vec(),
             length => {
                 let mut cut = word[..ARGUMENT_BYTES_MAX].to_vec();

@@ -28,6 +28,7 @@ use crate::request::{Delay, LaterReply};
 use crate::resp::RequestParser;
 use crate::session::{ReplyMode, Session};
 use crate::worker::{ConnectedClient, Worker};
+use crate::{certificate, permission};
 
 /// Input that was read and not yet run.
 mod unread;
@@ -56,11 +57,28 @@ const UNAUTHENTICATED_QUERY_BYTES_MAX: usize = 64 * 1024;
 /// Serves a client until it disconnects, is killed or breaks the protocol.
 pub async fn serve(worker: Rc<Worker>, stream: ClientStream, client: ConnectedClient) {
     let info = &client.info;
+    let killed = async {
+        while !info.killed.load(Ordering::Acquire) {
+            info.wake.received().await;
+        }
+    };
+    let certificate = tokio::select! {
+        biased;
+        done = platform::handshake(&stream) => match done {
+            Ok(certificate) => certificate,
+            Err(error) => return tracing::debug!(client = %info.address, %error, "a TLS handshake has failed"),
+        },
+        () = killed => return,
+    };
     let (input, output) = platform::split(stream);
     info.socket.get_or_init(|| output.observer());
     let outlet =
         Rc::new(Outlet { stream: output, info: info.clone(), output: RefCell::new(Output::default()) });
-    let session = Session::new(info.clone(), worker.node.new_login());
+    let mut session = Session::new(info.clone(), worker.node.new_login());
+    if let Some(shown) = certificate {
+        let names = certificate::user_names(&shown, worker.node.config.snapshot().tls_auth_clients_user);
+        permission::log_in_by_certificate(&worker.node, &mut session, &names);
+    }
     let parser = RequestParser::default();
     let unread = Unread::default();
     let mut connection = Connection { worker, input, outlet, session, parser, unread, input_is_over: false };

@@ -142,6 +142,11 @@ pub async fn once_a_second(node: Arc<Node>) {
         }
         node.followers.keep_log(&node.store, node.config.snapshot().wal_retain_size);
         close_idle_clients(&node);
+        for client in node.clients.close_late_logins(node.config.snapshot().login_timeout * 1000, now_ms) {
+            node.refused_logins.add(client.address, "", "none came within login-timeout", now_ms);
+        }
+        node.refused_logins.sum_up(now_ms);
+        node.refused_commands.sum_up(now_ms);
         close_slow_readers(&node, platform::wall_clock_ms());
         client_memory::keep_all_to_limit(&node.clients, &node.config.snapshot());
         if node.store.checkpoint_is_due() {

@@ -126,12 +126,12 @@ pub mod request;
 pub mod partitioned;
 /// What a worker lends to its connections.
 pub mod worker;
+/// What a node reads from a certificate.
+mod certificate;
 /// One client's connection.
 pub mod connection;
 /// Runs a worker and its connections.
 pub mod worker_loop;
-/// When a certificate ends.
-mod certificate_end;
 /// TLS for clients' connections.
 pub mod tls;
 /// The data port.

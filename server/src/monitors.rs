@@ -54,7 +54,11 @@ impl Monitors {
         let _ = if by_script { write!(line, "lua]") } else { write!(line, "{}]", session.info.address) };
         for (index, word) in request.iter().enumerate() {
             line.push(' ');
-            line.push_str(&quoting::quoted(if hidden.contains(&index) { secrets::REDACTED } else { word }));
+            line.push_str(&quoting::quoted(if hidden.binary_search(&index).is_ok() {
+                secrets::REDACTED
+            } else {
+                word
+            }));
         }
         line.push_str("\r\n");
         send_to_clients(&self.clients.lock(), line.into_bytes(), hard_bytes);

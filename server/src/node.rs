@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 
 pub use self::replicas::Acknowledged;
 use crate::archive_state::ArchiveState;
+use crate::audit::RefusalLog;
 use crate::clients::Clients;
 use crate::command_log::CommandLogs;
 use crate::config::SharedConfig;
@@ -83,6 +84,10 @@ pub struct Node {
     pub users: Arc<Users>,
     /// What was refused to users (ACL LOG).
     pub denials: Denials,
+    /// Logs the logins that it refuses.
+    pub refused_logins: RefusalLog,
+    /// Logs the commands that their user may not run.
+    pub refused_commands: RefusalLog,
     /// Counters.
     pub stats: Stats,
     /// Commands that took long, or were large (SLOWLOG, COMMANDLOG).
@@ -171,6 +176,8 @@ impl Node {
             clients: Clients::default(),
             users,
             denials: Denials::default(),
+            refused_logins: RefusalLog::new("login"),
+            refused_commands: RefusalLog::new("command"),
             stats: Stats::default(),
             latency: Latency::default(),
             scripts: Scripts::default(),

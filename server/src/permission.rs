@@ -1,5 +1,5 @@
-//! Checks that a client's user may run a command, or log in. What is refused is counted and noted for ACL
-//! LOG.
+//! Checks that a client's user may run a command, or log in. What is refused is counted, logged, and noted
+//! for ACL LOG.
 
 use crate::client_line::{CallingClient, describe};
 use crate::command_table::errors::{CommandError, CommandResult};
@@ -7,7 +7,7 @@ use crate::command_table::{Category, CommandId, Flag};
 use crate::node::Node;
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
-use crate::session::Session;
+use crate::session::{Proof, Session};
 use crate::users::denials::{Refused, cut};
 use crate::users::{DEFAULT, Denial, Subject, hash_of, uses_data};
 
@@ -103,6 +103,8 @@ fn refuse(
         Denial::Database(_) => ("database", &stats.denied_databases, "No permissions to access database"),
     };
     counter.add(1);
+    let lacks = format!("{} needs a {reason} that the user may not use", subject.spec.name);
+    node.refused_commands.add(session.info.address, user, &lacks, platform::monotonic_ms());
     let (context, command, text) = match place {
         Place::Script => ("lua", "eval", format!("ERR ACL failure in script: {why}")),
         Place::Exec => (
@@ -150,15 +152,33 @@ pub fn log_in(node: &Node, session: &mut Session, name: Option<&[u8]>, password:
     let (name, hash) = (name.unwrap_or(DEFAULT.as_bytes()), hash_of(password));
     let Some(user) = table.get(name).filter(|user| user.accepts(&hash)) else {
         node.stats.wrong_passwords.add(1);
-        let refused = Refused {
-            reason: "auth",
-            context: context_of(session),
-            object: b"AUTH".to_vec(),
-            user: cut(name),
-        };
-        note(node, session, refused, "auth");
+        refuse_login(node, session, name, "auth", b"AUTH");
         return Err(CommandError::WrongPass);
     };
-    session.log_in(&table, user, (!is_sure).then(|| hash.into()));
+    session.log_in(&table, user, (!is_sure).then(|| Proof::Password(hash.into())));
     Ok(())
+}
+
+/// Logs a client in as the first of these names from its checked certificate whose user is on. If there is
+/// none, it is a client like any other.
+pub fn log_in_by_certificate(node: &Node, session: &mut Session, names: &[String]) {
+    let (is_sure, table) = (node.is_sure_of_users(), node.users.table());
+    if let Some(user) = names.iter().find_map(|name| table.get(name.as_bytes()).filter(|user| user.is_on())) {
+        session.log_in(&table, user, (!is_sure).then_some(Proof::Certificate));
+    } else if let Some(name) = names.first() {
+        node.stats.denied_certificates.add(1);
+        refuse_login(node, session, name.as_bytes(), "tls-cert", b"");
+    }
+}
+
+fn refuse_login(node: &Node, session: &Session, name: &[u8], reason: &'static str, object: &[u8]) {
+    let table = node.users.table();
+    let (user, why) = match table.get(name) {
+        Some(user) => (&*user.name, if user.is_on() { "wrong password" } else { "the user is off" }),
+        None if reason == "auth" => ("", "there is no such user"),
+        None => ("", "the certificate names no user"),
+    };
+    node.refused_logins.add(session.info.address, user, why, platform::monotonic_ms());
+    let refused = Refused { reason, context: context_of(session), object: object.to_vec(), user: cut(name) };
+    note(node, session, refused, "auth");
 }

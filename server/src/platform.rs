@@ -197,6 +197,16 @@ pub fn raise_file_limit(wanted: u64) -> u64 {
     if set.is_ok() { raised } else { current }
 }
 
+/// The id of this process.
+pub fn process_id() -> u32 {
+    std::process::id()
+}
+
+/// The name of this machine.
+pub fn machine_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
 /// Path of the running binary.
 pub fn executable() -> String {
     std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default()
@@ -271,11 +281,24 @@ pub fn first_answer(address: SocketAddr, request: &[u8]) -> io::Result<String> {
 /// When the file cannot be replaced. It has the old contents then, unless only the last step failed, which
 /// syncs the directory.
 pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_keeping(path, bytes, 0o7777)
+}
+
+/// As [`replace_file`], but users other than the file's owner and group lose their permissions.
+///
+/// # Errors
+/// As [`replace_file`].
+pub fn replace_secret_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_keeping(path, bytes, 0o7770)
+}
+
+fn replace_keeping(path: &Path, bytes: &[u8], kept_mode: u32) -> io::Result<()> {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.tmp", std::process::id()));
     let temporary = directory.join(name);
-    let written = write_new(&temporary, path, bytes).and_then(|()| std::fs::rename(&temporary, path));
+    let written =
+        write_new(&temporary, path, kept_mode, bytes).and_then(|()| std::fs::rename(&temporary, path));
     if let Err(error) = written {
         // The unfinished file is of no use. If it cannot be removed, that is only logged, because the caller
         // needs the first error.
@@ -290,12 +313,12 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Writes a new file. At first only its owner may read it, so that other users never see a secret in it.
-fn write_new(path: &Path, like: &Path, bytes: &[u8]) -> io::Result<()> {
-    use std::os::unix::fs::OpenOptionsExt;
+fn write_new(path: &Path, like: &Path, kept_mode: u32, bytes: &[u8]) -> io::Result<()> {
+    use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
     let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     file.write_all(bytes)?;
     match std::fs::metadata(like) {
-        Ok(old) => file.set_permissions(old.permissions())?,
+        Ok(old) => file.set_permissions(PermissionsExt::from_mode(old.mode() & kept_mode))?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }

@@ -1,12 +1,14 @@
 //! Passwords: where requests and options contain them, and how they are kept out of the slow log and the
 //! process list.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::io;
-use std::path::Path;
+use std::os::unix::ffi::OsStringExt;
 
 use crate::command_table::keys::migrate_password_words;
-use crate::config::{Line, is_secret, secret_lines};
+use crate::config::directives::find;
+use crate::config::file::Origin;
+use crate::config::{Line, has_credentials, is_secret};
 use crate::platform;
 use crate::resp::{Arguments, quoting};
 
@@ -16,18 +18,14 @@ pub const SERVER_NAME: &str = "holdfast-server";
 /// What is shown in place of a password, as Redis does.
 pub const REDACTED: &[u8] = b"(redacted)";
 
-/// The environment variable for options with passwords, one line of redis.conf each. Only the process's own
-/// user can read its environment, but every user can read its command line.
-pub const ENVIRONMENT: &str = "HOLDFAST_SECRET_OPTIONS";
+/// The environment variable with the process's id and its true arguments, if they have a password. Only the
+/// process's own user can read its environment, but every user can read its command line.
+pub const ARGUMENTS: &str = "HOLDFAST_ARGUMENTS";
 
-/// The positions of a request's arguments that are passwords, or the names that go with them.
+/// The positions of a request's arguments that are passwords, or the names that go with them; ascending.
 pub fn password_positions(arguments: Arguments<'_>) -> Vec<usize> {
     let is = |index: usize, word: &str| {
         arguments.get(index).is_some_and(|found| found.eq_ignore_ascii_case(word.as_bytes()))
-    };
-    let after = |words: usize, is_found: &dyn Fn(usize) -> bool| {
-        let found = (0..arguments.len()).filter(|&index| is_found(index));
-        found.flat_map(|index| index + 1..=index + words).filter(|&index| index < arguments.len()).collect()
     };
     if is(0, "auth") {
         (1..arguments.len()).collect()
@@ -56,75 +54,81 @@ pub fn password_positions(arguments: Arguments<'_>) -> Vec<usize> {
         }
         found
     } else if is(0, "config") && is(1, "set") {
-        after(1, &|index| {
-            index >= 2 && index.is_multiple_of(2) && str::from_utf8(arguments[index]).is_ok_and(is_secret)
-        })
+        in_config_set(arguments)
     } else {
         Vec::new()
     }
 }
 
-/// Removes passwords from this process's command line, which every user of the machine can read. For that the
-/// program starts again in the same process, with these options in [`ENVIRONMENT`]. This function returns
-/// only when there is nothing to hide, or when that failed.
-pub fn hide_from_process_list() {
-    let mut arguments = std::env::args_os();
-    let name = arguments.next().unwrap_or_default();
-    let (rest, secrets) = split(arguments, Path::new(&name).ends_with(SERVER_NAME));
-    if secrets.is_empty() {
-        return;
+/// A mistyped name, a missing value or a password with a space must not show a password either.
+fn in_config_set(arguments: Arguments<'_>) -> Vec<usize> {
+    let text = |index: usize| String::from_utf8_lossy(arguments[index]);
+    let (mut found, mut follows_secret) = (Vec::new(), false);
+    for index in 2..arguments.len() {
+        let word = text(index);
+        let is_hidden = match index.is_multiple_of(2) {
+            true => find(&word).is_none() && (follows_secret || word.contains(['=', ' '])),
+            false => find(&text(index - 1)).is_none() || is_secret(&text(index - 1)),
+        };
+        if is_hidden || has_credentials(&word) {
+            found.push(index);
+        }
+        follows_secret |= is_secret(&word);
     }
-    let known = std::env::var_os(ENVIRONMENT).unwrap_or_default();
-    let error = platform::start_again(&name, &rest, ENVIRONMENT, &joined(known, &secrets));
-    eprintln!("holdfast: passwords given as options stay visible in the process list: {error}");
+    found
 }
 
-/// Separates the options that hold passwords. Returns the other arguments, and these options as lines of
-/// redis.conf. Options are a node's after `server` and after `--`; before that `--user` is a tool's.
-fn split(
-    arguments: impl IntoIterator<Item = OsString>,
-    mut are_of_node: bool,
-) -> (Vec<OsString>, Vec<String>) {
-    let mut rest = Vec::new();
-    let mut secrets: Vec<String> = Vec::new();
-    let mut is_in_secret = false;
-    for word in arguments {
-        let text = word.to_str();
-        are_of_node |= text == Some("--") || text == Some("server") && rest.is_empty();
-        if let Some(name) = text.and_then(|text| text.strip_prefix("--")) {
-            is_in_secret = are_of_node && is_secret(name);
-            if is_in_secret {
-                secrets.push(name.to_owned());
-                continue;
+/// The program's name and arguments. If they have passwords, the program first starts again in the same
+/// process: with a command line that shows none, and with the true one in [`ARGUMENTS`].
+pub fn command_line() -> Vec<OsString> {
+    let given: Vec<OsString> = std::env::args_os().collect();
+    // A child inherits the variable, but not the id.
+    let own = format!("{} ", platform::process_id());
+    let kept = std::env::var(ARGUMENTS).ok();
+    if let Some(Ok(words)) =
+        kept.as_ref().and_then(|kept| Some(quoting::split(kept.strip_prefix(&own)?.as_bytes())))
+    {
+        return words.into_iter().map(OsString::from_vec).collect();
+    }
+    if let [name, arguments @ ..] = &given[..]
+        && let shown = without_passwords(arguments)
+        && shown != arguments
+    {
+        let words: Vec<String> = given.iter().map(|word| quoting::quoted(word.as_encoded_bytes())).collect();
+        let error = platform::start_again(name, &shown, ARGUMENTS, (own + &words.join(" ")).as_ref());
+        eprintln!("holdfast: passwords given as options stay visible in the process list: {error}");
+    }
+    given
+}
+
+/// The arguments of a node or a tool, as the process list shows them.
+fn without_passwords(arguments: &[OsString]) -> Vec<OsString> {
+    let redacted = String::from_utf8_lossy(REDACTED);
+    // How many values the present option has had, if it is a secret one. The first may begin with `--`.
+    let mut secret_values: Option<usize> = None;
+    let shown = |word: &OsString| -> OsString {
+        let text = word.to_string_lossy();
+        let is_option =
+            text.starts_with('-') && secret_values.is_none_or(|count| count > 0 && text.starts_with("--"));
+        if is_option {
+            let (name, is_secret) = match text.strip_prefix("--") {
+                Some(rest) => {
+                    let name = rest.split([' ', '=']).next().unwrap_or_default();
+                    (&text[..2 + name.len()], is_secret(name))
+                }
+                None => ("-a", text.starts_with("-a")),
+            };
+            secret_values = is_secret.then_some(usize::from(name != text));
+            if is_secret && name != text {
+                return format!("{name}={redacted}").into();
             }
+        } else if let Some(count) = &mut secret_values {
+            *count += 1;
+            return redacted.as_ref().into();
         }
-        match (text, secrets.last_mut()) {
-            (Some(text), Some(line)) if is_in_secret => {
-                line.push(' ');
-                line.push_str(&quoting::quoted(text.as_bytes()));
-            }
-            _ => rest.push(word),
-        }
-    }
-    (rest, secrets)
-}
-
-fn joined(mut known: OsString, lines: &[String]) -> OsString {
-    for line in lines {
-        if !known.is_empty() {
-            known.push("\n");
-        }
-        known.push(line);
-    }
-    known
-}
-
-/// The options in [`ENVIRONMENT`]. [`hide_from_process_list`] or the parent process has put them there.
-///
-/// # Errors
-/// When a line cannot be read.
-pub fn options() -> io::Result<Vec<Line>> {
-    lines(&std::env::var_os(ENVIRONMENT).unwrap_or_default())
+        if has_credentials(&text) { redacted.as_ref().into() } else { word.clone() }
+    };
+    arguments.iter().map(shown).collect()
 }
 
 /// The options of a node that have an environment variable of their own. Its value is taken as it is, so a
@@ -139,23 +143,9 @@ pub fn of_variables() -> io::Result<Vec<Line>> {
     {
         let Some(value) = std::env::var_os(variable).filter(|value| !value.is_empty()) else { continue };
         let value = value.into_string().map_err(|_| io::Error::other(format!("{variable} is not UTF-8")))?;
-        let line = secret_lines(format!("{name} x").as_bytes(), variable).map_err(io::Error::other)?;
-        all.extend(line.into_iter().map(|line| Line { words: vec![name.to_owned(), value.clone()], ..line }));
+        all.push(Line { origin: Origin::Environment(variable), words: vec![name.to_owned(), value] });
     }
     Ok(all)
-}
-
-/// The password that [`ENVIRONMENT`] contains for this option, if any.
-///
-/// # Errors
-/// When a line cannot be read.
-pub fn given(name: &str) -> io::Result<Option<String>> {
-    let line = options()?.into_iter().rfind(|line| line.words[0].eq_ignore_ascii_case(name));
-    Ok(line.and_then(|line| line.words.into_iter().nth(1)).filter(|password| !password.is_empty()))
-}
-
-fn lines(text: &OsStr) -> io::Result<Vec<Line>> {
-    secret_lines(text.as_encoded_bytes(), ENVIRONMENT).map_err(io::Error::other)
 }
 
 #[cfg(test)]
@@ -171,16 +161,38 @@ mod tests {
     }
 
     #[test]
-    fn options_with_passwords_leave_the_command_line_and_are_read_back() {
-        let words =
-            "server --port 7000 --requirepass a\"b c --cluster-secret s --dir requirepass --masterauth";
-        let words = words.split(' ').map(OsString::from).collect::<Vec<_>>();
-        let (rest, secrets) = split(words, false);
-        assert_eq!(rest.join(OsStr::new(" ")), "server --port 7000 --dir requirepass");
-        let read = lines(&joined("masteruser u".into(), &secrets)).unwrap();
-        let read: Vec<&[String]> = read.iter().map(|line| &line.words[..]).collect();
-        let expected: [&[&str]; 4] =
-            [&["masteruser", "u"], &["requirepass", "a\"b", "c"], &["cluster-secret", "s"], &["masterauth"]];
-        assert_eq!(read, expected);
+    fn a_config_set_with_a_mistake_shows_no_password() {
+        let found = |text: &str| password_positions(&text.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        assert_eq!(found("config set archive s3://id:pw@bucket hz 5"), [3]);
+        assert_eq!(found("config set archive https://host/x?token=pw"), [3]);
+        assert_eq!(found("config set cluster_secret pw"), [3]);
+        assert_eq!(found("config set hz requirepass pw"), [4]);
+        assert_eq!(found("config set requirepass two words"), [3, 4]);
+        assert_eq!(found("config set requirepass=pw x"), [2, 3]);
+        assert!(found("config set archive s3://bucket/path").is_empty());
+    }
+
+    #[test]
+    fn the_process_list_shows_no_password() {
+        for (given, shown) in [
+            ("server --requirepass a b --dir requirepass", "server --requirepass # # --dir requirepass"),
+            ("server --cluster-secret --x --port 1", "server --cluster-secret # --port 1"),
+            ("server --masterauth_pw --user app >pw", "server --masterauth=# --user # #"),
+            ("status --password=pw --port 1", "status --password=# --port 1"),
+            ("status -a pw --tls -apw", "status -a # --tls -a=#"),
+            (
+                "import --from-password pw --sentinel-password -pw",
+                "import --from-password # --sentinel-password #",
+            ),
+            ("import --from redis://u:pw@h:1 --to=u:pw@h:2", "import --from # #"),
+            ("import --from redis://h:1 --to h:2", "import --from redis://h:1 --to h:2"),
+            ("server --tls-auth-clients no --bind * -::*", "server --tls-auth-clients no --bind * -::*"),
+        ] {
+            let words: Vec<OsString> = given.split(' ').map(|word| word.replace('_', " ").into()).collect();
+            assert_eq!(
+                without_passwords(&words).join(" ".as_ref() as &std::ffi::OsStr),
+                *shown.replace('#', "(redacted)")
+            );
+        }
     }
 }

@@ -15,7 +15,7 @@ use holdfast_storage::slots::WatchFlag;
 use tokio::sync::Mutex;
 use tokio::sync::mpsc::Receiver;
 
-pub use self::login::Login;
+pub use self::login::{Login, Proof};
 use crate::archive_state::BackupObject;
 use crate::clients::{ClientInfo, memory_of_name};
 use crate::command_table::errors::CommandResult;
@@ -222,6 +222,7 @@ pub struct Session {
 impl Session {
     /// A client that has just connected.
     pub fn new(info: Arc<ClientInfo>, login: Login) -> Self {
+        info.is_logged_in.store(login.is_authenticated, Ordering::Relaxed);
         Self {
             info,
             protocol: Protocol::Resp2,

@@ -73,8 +73,8 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
             return Ok(());
         }
         Invocation::Run { source, mut options } => {
-            options.extend(secrets::of_variables().map_err(|error| error.to_string())?);
-            options.extend(secrets::options().map_err(|error| error.to_string())?);
+            // An option overrides a variable.
+            options.splice(0..0, secrets::of_variables().map_err(|error| error.to_string())?);
             (source, options)
         }
     };
@@ -135,7 +135,8 @@ fn watch(config: &Config) -> Result<Arc<Watched>, String> {
     if config.metrics_port != 0 {
         let (port, shown) = (config.metrics_port, watched.clone());
         let listeners = listener::bind(&config.metrics_bind, port, BUS_BACKLOG, "metrics-port")?;
-        threads::spawn("metrics", move || block_on(watching::serve(listeners, shown)))
+        let hosts = watching::KnownHosts::of(config);
+        threads::spawn("metrics", move || block_on(watching::serve(listeners, hosts, shown)))
             .map_err(|error| format!("cannot start the thread of metrics-port: {error}"))?;
         tracing::info!(port, "metrics and the page are served");
     }
@@ -213,7 +214,10 @@ fn write_pidfile(config: &Config) -> Result<Option<String>, String> {
         return Ok(None);
     }
     let path = config.pidfile.clone();
-    match std::fs::write(&path, format!("{}\n", std::process::id())) {
+    // Monitors that run as other users read it.
+    let public = std::os::unix::fs::PermissionsExt::from_mode(0o644);
+    let written = std::fs::write(&path, format!("{}\n", std::process::id()));
+    match written.and_then(|()| std::fs::set_permissions(&path, public)) {
         Ok(()) => Ok(Some(path)),
         Err(error) => {
             // As in Redis, a node serves even if it cannot write its pidfile.

@@ -224,6 +224,8 @@ pub struct Stats {
     pub output_limit_disconnections: Counter,
     /// Wrong passwords.
     pub wrong_passwords: Counter,
+    /// Certificates that name no user who is on.
+    pub denied_certificates: Counter,
     /// Commands that their user may not run.
     pub denied_commands: Counter,
     /// Commands with a key that their user may not use.
@@ -328,6 +330,7 @@ impl Stats {
             &self.input_limit_disconnections,
             &self.output_limit_disconnections,
             &self.wrong_passwords,
+            &self.denied_certificates,
             &self.denied_commands,
             &self.denied_keys,
             &self.denied_channels,

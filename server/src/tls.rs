@@ -9,12 +9,12 @@ use arc_swap::ArcSwap;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::{TLS12, TLS13};
 use rustls::{RootCertStore, ServerConfig, SupportedProtocolVersion};
 
-use crate::certificate_end;
-use crate::config::{Config, TlsAuthClients};
+use crate::certificate;
+use crate::config::{CertificateUser, Config, TlsAuthClients};
 use crate::node::Node;
 use crate::platform;
 
@@ -70,9 +70,7 @@ impl Tls {
     pub async fn follow_files(self, node: Arc<Node>) {
         let note_end = |files: &Files| {
             let first = certificates_in(&files.certificate).into_iter().next();
-            node.stats
-                .certificate_ends_at_s
-                .set(first.and_then(|it| certificate_end::seconds(&it)).unwrap_or(0));
+            node.stats.certificate_ends_at_s.set(first.and_then(|it| certificate::end_s(&it)).unwrap_or(0));
         };
         let mut last = self.settings.read().ok();
         last.iter().for_each(note_end);
@@ -128,6 +126,12 @@ impl Settings {
                  tls-ca-cert-dir, or tls-auth-clients no",
                 config.tls_auth_clients
             ));
+        }
+        if config.tls_auth_clients == TlsAuthClients::No
+            && config.tls_auth_clients_user != CertificateUser::Off
+        {
+            return Err("tls-auth-clients-user needs certificates: set tls-auth-clients to yes or optional"
+                .to_owned());
         }
         let versions = match config.tls_protocols.as_slice() {
             [] => vec![&TLS12, &TLS13],
@@ -190,7 +194,10 @@ impl Settings {
             }
         };
         let config = builder.with_client_cert_verifier(verifier).with_single_cert(certificates, key);
-        config.map(Arc::new).map_err(|error| format!("tls-cert-file and tls-key-file: {error}"))
+        let mut config = config.map_err(|error| format!("tls-cert-file and tls-key-file: {error}"))?;
+        // A resumed session would let a client in whose certificate has ended since.
+        (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+        Ok(Arc::new(config))
     }
 }
 

@@ -14,5 +14,5 @@ mod watched;
 /// Accepts connections, and limits them.
 mod http;
 
-pub use http::serve;
+pub use http::{KnownHosts, serve};
 pub use watched::Watched;

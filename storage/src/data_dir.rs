@@ -95,6 +95,10 @@ impl DataDir {
         for name in [WAL, IMAGES, METADATA, SET_ASIDE] {
             let path = root.join(name);
             files::create_dir_all(&path).map_err(io_error("create", &path))?;
+            // A copy of the directory may have other permissions. `root` may be shared, as `.` or `/tmp` is.
+            if let Err(error) = files::make_private(&path) {
+                tracing::warn!(%error, path = %path.display(), "other users of this machine may be able to read this directory");
+            }
         }
         let mut identity = match previous {
             Some(identity) => identity,

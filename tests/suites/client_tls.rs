@@ -171,3 +171,33 @@ fn holdfast_import_reads_and_writes_under_tls_as_named_users() {
     assert!(output.status.success(), "{}", text_of(&output));
     assert_eq!(logged_in(&to).call(&["GET", "k"]).text(), "v");
 }
+
+#[test]
+fn a_certificate_logs_its_client_in_as_the_user_that_it_names() {
+    for (kind, name) in [("CN", "client"), ("URI", "spiffe://shop/client")] {
+        let tls_node = start_tls_node(&["--tls-auth-clients-user", kind, "--requirepass", "pw"]);
+        let mut admin = tls_node.node.client();
+        assert!(admin.call(&["AUTH", "pw"]).is_ok());
+        let whoami = |owner: &str| {
+            let options = ["--cert", &format!("{owner}.crt"), "--key", &format!("{owner}.key")];
+            text_of(&tls_node.redis_cli(&options, &["ACL", "WHOAMI"], b"")).trim().to_owned()
+        };
+        assert!(admin.call(&["ACL", "SETUSER", name, "on", "+acl|whoami"]).is_ok());
+        assert_eq!(whoami("client"), name);
+        assert!(whoami("node").starts_with("NOAUTH"));
+        assert!(admin.call(&["ACL", "SETUSER", name, "off"]).is_ok());
+        assert!(whoami("client").starts_with("NOAUTH"));
+        assert!(admin.call(&["INFO", "stats"]).text().contains("acl_access_denied_tls_cert:2"));
+    }
+}
+
+#[test]
+fn a_handshake_that_does_not_end_is_closed_although_no_password_is_needed() {
+    let tls_node = start_tls_node(&["--tls-auth-clients", "no", "--login-timeout", "2"]);
+    let mut plain = tls_node.node.client();
+    let mut stranger = TcpStream::connect(format!("127.0.0.1:{}", tls_node.tls_port)).expect("it listens");
+    stranger.set_read_timeout(Some(holdfast_tests::cluster::PATIENCE)).expect("a socket");
+    stranger.write_all(&[22, 3, 1]).expect("it takes the beginning of a record");
+    stranger.read_to_end(&mut Vec::new()).expect("the node closes it");
+    assert!(plain.call(&["PING"]).is_pong());
+}

@@ -27,10 +27,11 @@ fn assert_succeeds(words: &[&str]) -> String {
 /// the process list does not show it. Returns the secret.
 fn assert_has_a_secret_of_its_own(dir: &Path, port: u16) -> String {
     let mut client = Client::connect(port).expect("a node answers");
-    let secret = client.call(&["CONFIG", "GET", "cluster-secret"]).array()[1].text();
-    assert_eq!(secret.len(), 64, "{secret:?}");
     let file = dir.join("cluster-secret.conf");
-    assert!(std::fs::read_to_string(&file).expect("it is kept").contains(&secret));
+    let text = std::fs::read_to_string(&file).expect("it is kept");
+    let secret = text.split_whitespace().last().unwrap_or_default().to_owned();
+    assert_eq!(secret.len(), 64, "{secret:?}");
+    assert!(!client.call(&["CONFIG", "GET", "*"]).flat().contains(&secret));
     assert_eq!(std::fs::metadata(&file).expect("it is kept").permissions().mode() & 0o777, 0o600);
     let pid =
         std::fs::read_to_string(dir.join(port.to_string()).join("node.pid")).expect("a node's process id");

@@ -3,6 +3,8 @@
 //! slots and recovery of a cluster (`cluster`), damaged logs (`salvage`). It is a library, so that the tests
 //! run the same entry point. Modules in layer order, lowest first.
 
+/// Keeps the files that the program makes from other users.
+mod permissions;
 /// As whom a command talks to nodes, and whether under TLS.
 pub mod login;
 /// Connections to nodes over their data ports.
@@ -88,14 +90,18 @@ enum Verb {
 
 /// Entry point of the `holdfast` command.
 pub fn main() -> ExitCode {
-    holdfast_server::secrets::hide_from_process_list();
-    let mut words = std::env::args_os();
-    if words.next().is_some_and(|name| Path::new(&name).ends_with(holdfast_server::secrets::SERVER_NAME)) {
-        return holdfast_server::main(words.collect());
+    let words = holdfast_server::secrets::command_line();
+    permissions::keep_new_files_private();
+    if let [name, arguments @ ..] = &words[..]
+        && Path::new(name).ends_with(holdfast_server::secrets::SERVER_NAME)
+    {
+        return holdfast_server::main(arguments.to_vec());
     }
-    let done = match Arguments::parse().verb {
+    let done = match Arguments::parse_from(words).verb {
         Verb::Server { arguments } => return holdfast_server::main(arguments),
-        Verb::WriteManuals { folder } => manuals::write(Arguments::command(), &folder),
+        Verb::WriteManuals { folder } => {
+            permissions::as_started(|| manuals::write(Arguments::command(), &folder))
+        }
         Verb::Up(arguments) => up::up(&arguments),
         Verb::Down(arguments) => up::down(&arguments),
         Verb::Status(arguments) => match status::status(&arguments) {

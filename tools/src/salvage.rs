@@ -61,6 +61,9 @@ struct OtherMember {
 /// data, or when the disk fails.
 pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> {
     let dir = &arguments.dir;
+    if arguments.accept_loss || arguments.with.is_some() {
+        crate::permissions::check_owner(dir)?;
+    }
     if let Some(other) = &arguments.with {
         return repair_from_member(dir, other, out);
     }

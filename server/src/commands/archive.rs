@@ -7,6 +7,8 @@ use holdfast_archive::contents::epoch_before;
 use holdfast_ids::SlotId;
 
 use crate::archiving::{self, PERIOD_MS};
+use crate::audit::AuditedCommand;
+use crate::command_table::CommandId;
 use crate::command_table::arguments::{integer, is};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, Next, NodeContext, encoded};
@@ -63,6 +65,8 @@ fn backup(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         none => {
             let begun = archiving::begin_backup(context.node)
                 .map_err(|why| CommandError::Text(format!("ERR {why}").into()))?;
+            let spec = CommandId::HfArchive.spec();
+            AuditedCommand::new(spec, context.call.arguments, &context.session.info).log_done();
             none.insert(Arc::new(begun.into())).clone()
         }
     };

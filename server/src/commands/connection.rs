@@ -150,7 +150,12 @@ pub fn reset(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     node.tracking.end(session.info.id);
     session.reply_mode = ReplyMode::On;
     session.write_mail(&mut context.call.reply, false);
+    let was_logged_in = session.login.is_authenticated;
     session.reset(node.new_login());
+    // A stranger must not gain time by RESET.
+    if was_logged_in {
+        node.clients.await_login(session.info.id);
+    }
     context.call.reply.set_protocol(session.protocol);
     context.call.reply.simple("RESET");
     Ok(Next::Reply)

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::{List, LiveHash, Set, SortedSet, Stream, StringRef, ValueRef};
 
+use crate::audit::AuditedCommand;
 use crate::blocking::Answer;
 use crate::command_table::errors::CommandError;
 pub use crate::command_table::errors::CommandResult;
@@ -160,6 +161,41 @@ impl Next {
             })
         }))
     }
+}
+
+/// Writes the audit line of a command whose handler has returned this. If its reply comes later, so does a
+/// second line.
+///
+/// # Errors
+/// That of `result`.
+#[cold]
+pub fn log_outcome(command: Box<AuditedCommand>, result: CommandResult<Next>) -> CommandResult<Next> {
+    fn later<T: 'static>(
+        command: Box<AuditedCommand>,
+        reply: Pin<Box<dyn Future<Output = T>>>,
+        bytes: fn(&T) -> &[u8],
+    ) -> Pin<Box<dyn Future<Output = T>>> {
+        command.log_begun();
+        Box::pin(async move {
+            let reply = reply.await;
+            command.log_reply(bytes(&reply));
+            reply
+        })
+    }
+    match result {
+        Ok(Next::ReplyLater(reply)) => return Ok(Next::ReplyLater(later(command, reply, Vec::as_slice))),
+        Ok(Next::ReplyAfterWait(reply)) => {
+            return Ok(Next::ReplyAfterWait(later(command, reply, Vec::as_slice)));
+        }
+        Ok(Next::AnswerLater(reply)) => {
+            return Ok(Next::AnswerLater(later(command, reply, |answer| &answer.bytes)));
+        }
+        Ok(Next::Reply | Next::Blocked | Next::Close) => command.log_done(),
+        // It is run again.
+        Err(CommandError::SlotClosed) => {}
+        Err(ref error) => command.log_error(&error.to_string()),
+    }
+    result
 }
 
 /// Encodes a reply outside a command's handler, for the future of a [`Next::ReplyLater`].

@@ -7,7 +7,6 @@ use crate::command_table::arguments::slot_number;
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, Next, NodeContext};
 use crate::commands::help;
-use crate::config::DebugCommand;
 use crate::platform;
 use crate::resp::ReplyWriter;
 
@@ -28,12 +27,7 @@ const HELP: [(&str, &str); 10] = [
 /// DEBUG
 pub fn debug(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let arguments = context.call.arguments;
-    let allowed = match context.node.config.snapshot().enable_debug_command {
-        DebugCommand::Yes => true,
-        DebugCommand::Local => context.session.info.address.ip().to_canonical().is_loopback(),
-        DebugCommand::No => false,
-    };
-    if !allowed {
+    if !context.node.config.snapshot().enable_debug_command.allows(context.session.info.address.ip()) {
         return Err(CommandError::Text(
             "ERR DEBUG command not allowed. Start the node with enable-debug-command yes, or with local for clients \
              on its own machine."

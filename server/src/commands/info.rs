@@ -410,6 +410,7 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "acl_access_denied_cmd": stats.denied_commands.get(),
         "acl_access_denied_key": stats.denied_keys.get(),
         "acl_access_denied_channel": stats.denied_channels.get(),
+        "acl_access_denied_tls_cert": stats.denied_certificates.get(),
         "acl_access_denied_db": stats.denied_databases.get(),
     );
     // holdfast has no fork and no defragmentation. Its replicas take no writes, and run no commands

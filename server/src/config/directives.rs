@@ -5,8 +5,8 @@ use holdfast_ids::DATABASE_COUNT_MAX;
 use holdfast_storage::types::stream::Retention;
 
 use super::settings::{
-    AppendFsync, Config, EndpointType, LogFormat, LogLevel, MaxmemoryPolicy, RdbFormat, TlsAuthClients,
-    WriteAck,
+    AllowedFrom, AppendFsync, CertificateUser, Config, EndpointType, LogFormat, LogLevel, MaxmemoryPolicy,
+    RdbFormat, TlsAuthClients, WriteAck,
 };
 use super::value_kind::ValueKind;
 
@@ -23,6 +23,18 @@ pub enum Status {
     Unsupported(&'static str),
 }
 
+/// Who may see a directive's value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Secrecy {
+    /// Every client that may run CONFIG GET, and the log.
+    Public,
+    /// A password, or the name that goes with one. It gives all rights, so only users who may run ACL SETUSER
+    /// see it and set it.
+    Password,
+    /// No command shows it, tests it, or writes it to a file.
+    Hidden,
+}
+
 /// A row of the table: one directive.
 #[derive(Debug)]
 pub struct Directive {
@@ -36,8 +48,11 @@ pub struct Directive {
     pub default: &'static str,
     /// Whether CONFIG SET may change it.
     pub changes_at_run_time: bool,
-    /// Whether it is a password, or the name that goes with one. Only CONFIG GET shows it.
-    pub is_secret: bool,
+    /// Who may see it.
+    pub secrecy: Secrecy,
+    /// It names a place for data, or can shorten how long they are kept. `enable-protected-configs` says who
+    /// may change it.
+    pub is_protected: bool,
     /// What holdfast does with it.
     pub status: Status,
 }
@@ -49,7 +64,17 @@ impl Directive {
     }
 
     const fn secret(mut self) -> Self {
-        self.is_secret = true;
+        self.secrecy = Secrecy::Password;
+        self
+    }
+
+    const fn hidden(mut self) -> Self {
+        self.secrecy = Secrecy::Hidden;
+        self.fixed()
+    }
+
+    const fn protected(mut self) -> Self {
+        self.is_protected = true;
         self
     }
 
@@ -81,9 +106,22 @@ pub fn find(name: &str) -> Option<usize> {
     DIRECTIVES.iter().position(|directive| directive.has_name(name))
 }
 
-/// Whether the directive of this name holds a password.
+/// Whether the directive of this name holds a password. An unknown name counts if it could be such a
+/// directive with a typing error, or a tool's option for a password.
 pub fn is_secret(name: &str) -> bool {
-    is_user(name) || find(name).is_some_and(|index| DIRECTIVES[index].is_secret)
+    match find(name) {
+        Some(index) => DIRECTIVES[index].secrecy != Secrecy::Public,
+        None => {
+            let name = name.to_ascii_lowercase();
+            is_user(&name) || ["pas", "secr", "auth", "requ"].iter().any(|part| name.contains(part))
+        }
+    }
+}
+
+/// Whether this could be a URL with a password: before its host, or among its options.
+pub fn has_credentials(word: &str) -> bool {
+    let has_user = word.rsplit_once('@').is_some_and(|(user, _)| user.contains(':'));
+    has_user || word.split_once("://").is_some_and(|(_, rest)| rest.contains(['?', '=']))
 }
 
 /// Whether a line that begins with this word describes a user. Like `include`, that is no directive with a
@@ -105,7 +143,8 @@ const fn row(name: &'static str, kind: ValueKind, default: &'static str) -> Dire
         kind,
         default,
         changes_at_run_time: true,
-        is_secret: false,
+        secrecy: Secrecy::Public,
+        is_protected: false,
         status: Status::Used,
     }
 }
@@ -138,6 +177,7 @@ const CLUSTER_SECRET: &str = "nodes authenticate with cluster-secret";
 const BUS_ENCRYPTED: &str =
     "what nodes say to each other is always encrypted; they prove cluster-secret, not certificates";
 const CIPHERS: &str = "all ciphers that are spoken are safe";
+const NO_RESUMPTION: &str = "no session is resumed, so every connection's certificate is checked";
 const EVICTION: &str = "eviction samples five keys and needs no tuning";
 const MODULES: &str = "there are no modules";
 const SYSTEMD: &str = "systemd places and restarts the process; it is notified when NOTIFY_SOCKET is set";
@@ -174,6 +214,7 @@ pub static DIRECTIVES: &[Directive] = &[
     integer("port", 0, 65535, "6379").fixed(),
     count("tcp-backlog", "511").fixed(),
     count("timeout", "0"),
+    count("login-timeout", "30"),
     count("tcp-keepalive", "300"),
     integer("maxclients", 1, u32::MAX as i64, "10000"),
     row("proto-max-bulk-len", ValueKind::Memory { min: 1 << 20, max: i64::MAX as u64 }, "536870912"),
@@ -212,16 +253,16 @@ pub static DIRECTIVES: &[Directive] = &[
     text("tls-ca-cert-file", "").fixed(),
     text("tls-ca-cert-dir", "").fixed(),
     row("tls-auth-clients", ValueKind::OneOf(TlsAuthClients::NAMES), "yes").fixed(),
-    row("tls-auth-clients-user", ValueKind::OneOf(&["CN", "URI", "off"]), "off").unsupported("a certificate names no user; clients log in with AUTH"),
+    row("tls-auth-clients-user", ValueKind::OneOf(CertificateUser::NAMES), "off").fixed(),
     count("tls-auto-reload-interval", "0")
         .not_needed("TLS files are read again within half a minute after they change"),
     row("tls-protocols", ValueKind::Words, "").fixed(),
     text("tls-ciphers", "").unsupported(CIPHERS),
     text("tls-ciphersuites", "").unsupported(CIPHERS),
     flag("tls-prefer-server-ciphers", "no").unsupported(CIPHERS),
-    flag("tls-session-caching", "yes").unsupported("the newest 256 sessions can always be resumed"),
-    count("tls-session-cache-size", "20480").not_needed("the newest 256 sessions can be resumed"),
-    count("tls-session-cache-timeout", "300").not_needed("the newest 256 sessions can be resumed"),
+    flag("tls-session-caching", "yes").not_needed(NO_RESUMPTION),
+    count("tls-session-cache-size", "20480").not_needed(NO_RESUMPTION),
+    count("tls-session-cache-timeout", "300").not_needed(NO_RESUMPTION),
     // The process.
     flag("daemonize", "no")
         .fixed()
@@ -236,7 +277,7 @@ pub static DIRECTIVES: &[Directive] = &[
     row("log-timestamp-format", ValueKind::OneOf(&["legacy", "iso8601", "milliseconds"]), "legacy")
         .not_needed("the log has one format of times"),
     flag("hide-user-data-from-log", "no")
-        .not_needed("the log may name keys, and has administrative commands, without their passwords"),
+        .not_needed("the log has no keys and no values, unless a script writes them with redis.log"),
     flag("syslog-enabled", "no")
         .unsupported("log to standard output, which systemd's journal takes, or to a logfile"),
     text("syslog-ident", "redis").fixed().not_needed("there is no syslog output"),
@@ -284,10 +325,8 @@ pub static DIRECTIVES: &[Directive] = &[
     integer("acllog-max-len", 0, i64::MAX, "128"),
     row("acl-pubsub-default", ValueKind::OneOf(&["allchannels", "resetchannels"]), "resetchannels"),
     row("rename-command", ValueKind::Words, "").unsupported("commands keep their names"),
-    row("enable-debug-command", ValueKind::OneOf(&["no", "yes", "local"]), "no").fixed(),
-    row("enable-protected-configs", ValueKind::OneOf(&["no", "yes", "local"]), "no")
-        .fixed()
-        .not_needed("where data lies is fixed when the server starts"),
+    row("enable-debug-command", ValueKind::OneOf(AllowedFrom::NAMES), "no").fixed(),
+    row("enable-protected-configs", ValueKind::OneOf(AllowedFrom::NAMES), "local").fixed(),
     row("enable-module-command", ValueKind::OneOf(&["no", "yes", "local"]), "no").fixed().not_needed(MODULES),
     row("loadmodule", ValueKind::Words, "").unsupported(MODULES),
     flag("vset-force-single-threaded-execution", "no").not_needed("there are no vector sets"),
@@ -295,13 +334,13 @@ pub static DIRECTIVES: &[Directive] = &[
     text("dir", ".").fixed(),
     row("appendfsync", ValueKind::OneOf(AppendFsync::NAMES), "everysec"),
     row("wal-segment-size", ValueKind::Memory { min: 1 << 20, max: 4 << 30 }, "67108864"),
-    memory("wal-retain-size", "1073741824"),
+    memory("wal-retain-size", "1073741824").protected(),
     row("checkpoint-log-size", ValueKind::Memory { min: 1 << 20, max: u64::MAX }, "268435456"),
     memory("scrub-rate", "10485760"),
-    row("archive", ValueKind::ArchiveUrl, ""),
-    row("archive-delay", ValueKind::Integer { min: 1, max: 3600 }, "10"),
-    row("archive-keep", ValueKind::Integer { min: 0, max: 36_500 }, "14"),
-    row("archive-backlog", ValueKind::MemoryOrPercent, "25%"),
+    row("archive", ValueKind::ArchiveUrl, "").protected(),
+    row("archive-delay", ValueKind::Integer { min: 1, max: 3600 }, "10").protected(),
+    row("archive-keep", ValueKind::Integer { min: 0, max: 36_500 }, "14").protected(),
+    row("archive-backlog", ValueKind::MemoryOrPercent, "25%").protected(),
     flag("appendonly", "no").not_needed("everything is logged, always"),
     text("appendfilename", "appendonly.aof").fixed().not_needed(LOG_INSTEAD),
     text("appenddirname", "appendonlydir").fixed().not_needed(LOG_INSTEAD),
@@ -385,8 +424,8 @@ pub static DIRECTIVES: &[Directive] = &[
     text("cluster-announce-human-nodename", "").not_needed("the log names nodes by id and address"),
     row("cluster-preferred-endpoint-type", ValueKind::OneOf(EndpointType::NAMES), "ip"),
     row("cluster-seeds", ValueKind::Hosts, ""),
-    text("cluster-secret", "").secret().fixed(),
-    text("cluster-secret-previous", "").secret().fixed(),
+    text("cluster-secret", "").hidden(),
+    text("cluster-secret-previous", "").hidden(),
     text("cluster-zone", "").fixed(),
     // Voters ping each other four times a second, and a new leader of the metadata group needs up to half a
     // second.
@@ -464,6 +503,7 @@ pub static DIRECTIVES: &[Directive] = &[
     integer("slowlog-max-len", 0, i64::MAX, "128").alias("commandlog-slow-execution-max-len"),
     row("metrics-port", ValueKind::PortOrDistance, "0").fixed(),
     row("metrics-bind", ValueKind::Words, "127.0.0.1").fixed(),
+    row("metrics-hosts", ValueKind::Hosts, "").fixed(),
     integer("commandlog-request-larger-than", -1, i64::MAX, "1048576"),
     integer("commandlog-large-request-max-len", 0, i64::MAX, "128"),
     integer("commandlog-reply-larger-than", -1, i64::MAX, "1048576"),
@@ -497,6 +537,17 @@ mod tests {
                 "{}",
                 directive.name
             );
+        }
+    }
+
+    #[test]
+    fn no_directive_that_keeps_strangers_out_is_ignored() {
+        let guards = "bind protected-mode requirepass masterauth aclfile acl-pubsub-default rename-command unixsocketperm \
+            enable-debug-command enable-protected-configs tls-port tls-cluster tls-auth-clients \
+            tls-auth-clients-user tls-ca-cert-file tls-ca-cert-dir tls-protocols tls-ciphers tls-ciphersuites maxclients timeout \
+            proto-max-bulk-len client-query-buffer-limit client-output-buffer-limit syslog-enabled socket-mark-id";
+        for name in guards.split(' ') {
+            assert!(!matches!(DIRECTIVES[find(name).unwrap()].status, Status::NotNeeded(_)), "{name}");
         }
     }
 

@@ -6,7 +6,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::directives::is_secret;
+use super::directives::{has_credentials, is_secret};
 use crate::platform;
 use crate::resp::quoting;
 
@@ -80,10 +80,7 @@ pub struct Line {
 impl Line {
     /// The line, as messages show it: without passwords.
     pub fn text(&self) -> String {
-        match self.words.as_slice() {
-            [name, _, ..] if is_secret(name) => format!("{name} (redacted)"),
-            words => words.join(" "),
-        }
+        shown(self.words.join(" ").as_bytes())
     }
 }
 
@@ -228,7 +225,8 @@ fn option_line(text: &str) -> Result<Line, ConfigError> {
 }
 
 fn not_utf8(word: OsString) -> ConfigError {
-    let text = word.to_string_lossy().into_owned();
+    // It may be a password.
+    let text = format!("a word of {} bytes", word.len());
     ConfigError { origin: Origin::CommandLine, text, problem: Problem::NotUtf8 }
 }
 
@@ -281,23 +279,13 @@ fn split(bytes: &[u8], origin: &dyn Fn(usize) -> Origin, depth: usize, found: &m
     }
 }
 
-/// A line that could not be split into words, as messages show it: without a password.
+/// A line as messages show it: without a password.
 fn shown(line: &[u8]) -> String {
     let line = String::from_utf8_lossy(line.trim_ascii()).into_owned();
-    match line.split_once(char::is_whitespace) {
-        Some((name, _)) if is_secret(name) => format!("{name} (redacted)"),
+    match line.split_once(|letter: char| letter.is_whitespace() || letter == '=') {
+        Some((name, rest)) if is_secret(name) || has_credentials(rest) => format!("{name} (redacted)"),
         _ => line,
     }
-}
-
-/// The lines of an environment variable.
-///
-/// # Errors
-/// When a line cannot be split into words.
-pub fn secret_lines(bytes: &[u8], variable: &'static str) -> Result<Vec<Line>, ConfigError> {
-    let mut found = Vec::new();
-    split(bytes, &|_| Origin::Environment(variable), INCLUDE_DEPTH_MAX, &mut found);
-    found.into_iter().collect()
 }
 
 /// The words of a line, or `None` when it is empty or a comment.

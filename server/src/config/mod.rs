@@ -22,12 +22,12 @@ pub mod shared;
 #[cfg(test)]
 mod reference;
 
-pub use directives::is_secret;
-pub use file::{ConfigError, ConfigErrors, Invocation, Line, Source, secret_lines};
+pub use directives::{has_credentials, is_secret};
+pub use file::{ConfigError, ConfigErrors, Invocation, Line, Source};
 pub use key_events::KeyEvents;
 pub use settings::{
-    AppendFsync, Config, DebugCommand, EndpointType, LogFormat, LogLevel, MaxmemoryPolicy, MemoryShare,
-    OutputLimit, OutputLimits, RdbFormat, TlsAuthClients, WriteAck,
+    AllowedFrom, AppendFsync, CertificateUser, Config, EndpointType, LogFormat, LogLevel, MaxmemoryPolicy,
+    MemoryShare, OutputLimit, OutputLimits, RdbFormat, TlsAuthClients, WriteAck,
 };
-pub use shared::{SetError, SharedConfig};
+pub use shared::{Caller, SetError, SharedConfig};
 pub use value_kind::host_and_port;

@@ -40,6 +40,17 @@ const NOTES: &[(&str, &str)] = &[
         "holdfast's own. The addresses of `metrics-port`, as in `bind`. That port asks for no password.",
     ),
     (
+        "metrics-hosts",
+        "holdfast's own. Addresses, `localhost`, the machine's name and the announced names are always answered. Another `Host` gets 421.",
+    ),
+    ("login-timeout", OWN),
+    ("tls-auth-clients-user", "Valkey's: [users.md](users.md#login-by-certificate)."),
+    (
+        "enable-protected-configs",
+        "`local`: clients that come from a loopback address. Redis: `no` by default.",
+    ),
+    ("requirepass", "Only users who may run `ACL SETUSER` can get or set this and `masterauth`."),
+    (
         "tls-cert-file",
         "This and the other TLS files are read again within half a minute after they change; Redis: on CONFIG SET.",
     ),
@@ -196,8 +207,9 @@ input, and an option wins over the file. An unknown or malformed directive is re
 that was probably meant. Sizes: `1k` is 1000 bytes, `1kb` is 1024, and so on with `m` and `g`. [configs/holdfast.conf](../configs/holdfast.conf)
 is a commented file to start from.
 
-*Run time* says whether `CONFIG SET` may change the directive; `CONFIG REWRITE` puts what was changed into the file. `CONFIG GET`
-knows all of them, older names included.
+*Run time* says whether `CONFIG SET` may change the directive; *protected* ones only as `enable-protected-configs` allows.
+`CONFIG REWRITE` puts what was changed into the file. `CONFIG GET` knows all of them, older names included. Both leave out `cluster-secret` and
+`cluster-secret-previous`.
 ";
 
 const IGNORED: &str = "
@@ -252,7 +264,11 @@ fn used_row(directive: &Directive) -> String {
     let index =
         index.unwrap_or_else(|| panic!("{} has no field in `settings!` (settings.rs)", directive.name));
     let note = NOTES.iter().find(|(name, _)| *name == directive.name).map_or("", |(_, note)| note);
-    let run_time = if directive.changes_at_run_time { "yes" } else { "no" };
+    let run_time = match directive.changes_at_run_time {
+        true if directive.is_protected => "protected",
+        true => "yes",
+        false => "no",
+    };
     format!(
         "| {} | {} | {} | {run_time} | {} | {note} |\n",
         names(directive),

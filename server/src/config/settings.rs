@@ -254,14 +254,33 @@ choice! {
 }
 
 choice! {
-    /// Who may use DEBUG.
-    DebugCommand {
+    /// Which name in a client's certificate is that of its user.
+    CertificateUser {
+        /// The common name of its subject.
+        CommonName "CN",
+        /// A URI among its alternative names.
+        Uri "URI",
+        /// None.
+        Off "off",
+    }
+}
+
+choice! {
+    /// From where clients may do something that is dangerous.
+    AllowedFrom {
         /// No client.
         No "no",
         /// All clients.
         Yes "yes",
         /// Clients on this machine.
         Local "local",
+    }
+}
+
+impl AllowedFrom {
+    /// Whether a client with this address is among them.
+    pub fn allows(self, client: IpAddr) -> bool {
+        self == Self::Yes || self == Self::Local && client.to_canonical().is_loopback()
     }
 }
 
@@ -310,6 +329,8 @@ settings! {
     metrics_port: u16 = "metrics-port",
     /// Addresses on which that port listens.
     metrics_bind: Vec<String> = "metrics-bind",
+    /// Further host names by which that port may be asked.
+    metrics_hosts: Vec<String> = "metrics-hosts",
     /// The node's certificate and its chain, PEM.
     tls_cert_file: String = "tls-cert-file",
     /// The certificate's private key, PEM.
@@ -320,6 +341,8 @@ settings! {
     tls_ca_cert_dir: String = "tls-ca-cert-dir",
     /// Which clients on `tls-port` must show a certificate.
     tls_auth_clients: TlsAuthClients = "tls-auth-clients",
+    /// The name in a client's certificate that logs it in as the user of that name.
+    tls_auth_clients_user: CertificateUser = "tls-auth-clients-user",
     /// Versions of TLS; empty for `TLSv1.2 TLSv1.3`.
     tls_protocols: Vec<String> = "tls-protocols",
     /// Whether the cluster sends clients to `tls-port` instead of `port`.
@@ -328,6 +351,8 @@ settings! {
     tcp_backlog: u64 = "tcp-backlog",
     /// Seconds after which an idle client is disconnected; 0 for never.
     timeout: u64 = "timeout",
+    /// Seconds that a client has for its TLS handshake, and to log in where it must; 0 for no limit.
+    login_timeout: u64 = "login-timeout",
     /// Seconds of silence after which the peer is probed; 0 for never.
     tcp_keepalive: u64 = "tcp-keepalive",
     /// Most clients at a time.
@@ -377,7 +402,9 @@ settings! {
     /// Whether a new user may use all channels, or none.
     acl_pubsub_default: String = "acl-pubsub-default",
     /// Who may use DEBUG.
-    enable_debug_command: DebugCommand = "enable-debug-command",
+    enable_debug_command: AllowedFrom = "enable-debug-command",
+    /// Who may change the protected directives, which say where data go and how long they are kept.
+    enable_protected_configs: AllowedFrom = "enable-protected-configs",
     /// The data directory.
     dir: String = "dir",
     /// When the log is synced.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, Cache, Guard};
 use parking_lot::Mutex;
 
-use super::directives::{DIRECTIVES, Status, find, is_user, stand_in};
+use super::directives::{DIRECTIVES, Directive, Secrecy, Status, find, is_user, stand_in};
 use super::file::{ConfigError, ConfigErrors, Line, Source, lines};
 use super::rewrite;
 use super::settings::Config;
@@ -26,6 +26,28 @@ pub struct SharedConfig {
     not_needed: Vec<String>,
     user_lines: Vec<Line>,
 }
+
+/// What a client of CONFIG GET or SET may do, beyond running the command.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    /// Its user may run ACL SETUSER, so a password gives it nothing that it could not have.
+    pub manages_users: bool,
+    /// `enable-protected-configs` allows its address.
+    pub may_set_protected: bool,
+}
+
+impl Caller {
+    /// A client without restrictions.
+    #[cfg(test)]
+    pub const ADMINISTRATOR: Self = Self { manages_users: true, may_set_protected: true };
+
+    fn may_see(self, directive: &Directive) -> bool {
+        directive.secrecy == Secrecy::Public || directive.secrecy == Secrecy::Password && self.manages_users
+    }
+}
+
+const PROTECTED: &str = "can't set protected config. With enable-protected-configs local, connect to 127.0.0.1 on the node's \
+    machine. Otherwise change the configuration file, and restart the node";
 
 /// Why CONFIG SET has changed nothing, in Redis's words.
 #[derive(Debug, PartialEq, Eq)]
@@ -154,7 +176,8 @@ impl SharedConfig {
     }
 
     /// CONFIG GET: all names that match one of the patterns, older names included, with their values.
-    pub fn get(&self, patterns: &[&[u8]]) -> Vec<(&'static str, String)> {
+    /// Secrets that the caller may not see are left out.
+    pub fn get(&self, patterns: &[&[u8]], caller: Caller) -> Vec<(&'static str, String)> {
         let values = self.values.lock();
         let fits =
             |name: &str| patterns.iter().any(|pattern| glob::matches_ignoring_case(pattern, name.as_bytes()));
@@ -162,7 +185,7 @@ impl SharedConfig {
             [Some(directive.name), directive.alias].into_iter().flatten().map(move |name| (index, name))
         });
         names
-            .filter(|&(_, name)| fits(name))
+            .filter(|&(index, name)| fits(name) && caller.may_see(&DIRECTIVES[index]))
             .map(|(index, name)| (name, values.text(index).to_owned()))
             .collect()
     }
@@ -174,7 +197,7 @@ impl SharedConfig {
     ///
     /// # Errors
     /// The first pair that cannot be set. Nothing has changed then.
-    pub fn set(&self, pairs: &[(&[u8], &[u8])]) -> Result<Vec<&'static str>, SetError> {
+    pub fn set(&self, pairs: &[(&[u8], &[u8])], caller: Caller) -> Result<Vec<&'static str>, SetError> {
         let mut values = self.values.lock();
         let mut next = values.clone();
         let mut seen: Vec<usize> = Vec::new();
@@ -187,12 +210,22 @@ impl SharedConfig {
                 return Err(refused("duplicate parameter"));
             }
             seen.push(index);
+            // Also if the value is the present one: an OK would confirm a guess.
+            if !caller.may_see(&DIRECTIVES[index]) {
+                return Err(refused(match DIRECTIVES[index].secrecy {
+                    Secrecy::Hidden => "can't set immutable config",
+                    _ => "only a user who may run ACL SETUSER can set a password",
+                }));
+            }
             let text = str::from_utf8(text).map_err(|_| refused("argument must be UTF-8"))?;
             let set = next.set(&name, text);
             if !DIRECTIVES[index].changes_at_run_time && !matches!(set, Ok((_, false))) {
                 return Err(refused("can't set immutable config"));
             }
             let (directive, is_other) = set.map_err(|why| refused(&why))?;
+            if is_other && directive.is_protected && !caller.may_set_protected {
+                return Err(refused(PROTECTED));
+            }
             if is_other {
                 changed.push(directive.name);
             }
@@ -229,7 +262,10 @@ impl SharedConfig {
             Err(error) => return Err(error),
         };
         let users = if self.snapshot().aclfile.is_empty() { users } else { "" };
-        platform::replace_file(path, &rewrite::rewritten(&old, &values, users)).map_err(|error| {
+        let new = rewrite::rewritten(&old, &values, users);
+        let replace =
+            if rewrite::has_secret(&new) { platform::replace_secret_file } else { platform::replace_file };
+        replace(path, &new).map_err(|error| {
             let what = match values.lines_that_differ(&self.first) {
                 lines if lines.is_empty() => "no value has changed since this node was started".to_owned(),
                 lines => format!("change it by hand, so that it says: {}", lines.join("; ")),

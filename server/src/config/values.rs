@@ -1,6 +1,6 @@
 //! The checked texts of all directives.
 
-use super::directives::{DIRECTIVES, Directive, Status, find, stand_in};
+use super::directives::{DIRECTIVES, Directive, Secrecy, Status, find, stand_in};
 use super::file::Problem;
 use super::settings::Config;
 use super::value_kind::ValueKind;
@@ -42,9 +42,12 @@ impl Values {
     pub fn lines_that_differ(&self, before: &Self) -> Vec<String> {
         let differs = |index: &usize| self.texts[*index] != before.texts[*index];
         let lines = |index: usize| {
-            let Directive { name, kind, is_secret, .. } = &DIRECTIVES[index];
-            let values =
-                if *is_secret { vec!["(redacted)".to_owned()] } else { kind.lines(&self.texts[index]) };
+            let Directive { name, kind, secrecy, .. } = &DIRECTIVES[index];
+            let values = if *secrecy != Secrecy::Public {
+                vec!["(redacted)".to_owned()]
+            } else {
+                kind.lines(&self.texts[index])
+            };
             values.into_iter().map(move |value| format!("{name} {value}"))
         };
         (0..DIRECTIVES.len()).filter(differs).flat_map(lines).collect()
@@ -58,7 +61,9 @@ impl Values {
         let stand_in = stand_in(words).map(|value| [value.to_owned()]);
         let (name, words) = words.split_first().ok_or(Problem::OptionExpected)?;
         let Some(index) = find(name) else {
-            return Err(Problem::Unknown { name: name.clone(), suggestion: similar(name) });
+            // `--requirepass=…` has its value in the name.
+            let name = name.split('=').next().unwrap_or_default();
+            return Err(Problem::Unknown { name: name.to_owned(), suggestion: similar(name) });
         };
         let directive = &DIRECTIVES[index];
         let words = stand_in.as_ref().map_or(words, |value| value.as_slice());

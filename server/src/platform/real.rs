@@ -206,6 +206,18 @@ pub fn adopt(stream: Released) -> io::Result<ClientStream> {
     })
 }
 
+/// Does the TLS handshake, if there is one. Returns the client's checked certificate (DER), if it has shown
+/// one.
+///
+/// # Errors
+/// When the connection ends, or the client does not speak TLS as the configuration wants it.
+pub async fn handshake(stream: &ClientStream) -> io::Result<Option<Vec<u8>>> {
+    match stream {
+        ClientStream::Plain(_) => Ok(None),
+        ClientStream::Tls(stream) => std::future::poll_fn(|context| stream.poll_handshake(context)).await,
+    }
+}
+
 /// The halves that read and write.
 pub fn split(stream: ClientStream) -> (OwnedReadHalf, OwnedWriteHalf) {
     match stream {

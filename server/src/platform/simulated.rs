@@ -122,3 +122,11 @@ pub fn split(stream: TcpStream) -> (OwnedReadHalf, OwnedWriteHalf) {
     let (input, output) = stream.into_split();
     (input, OwnedWriteHalf(RefCell::new(output)))
 }
+
+/// There is no TLS in a simulated world, and so no certificate.
+///
+/// # Errors
+/// Never.
+pub async fn handshake(_stream: &ClientStream) -> io::Result<Option<Vec<u8>>> {
+    Ok(None)
+}

@@ -83,8 +83,7 @@ impl TlsStream {
         self.socket.writable().await
     }
 
-    /// Reads what the client has sent. This also does the TLS session's own work: its beginning, its keys,
-    /// its end.
+    /// Reads what the client has sent. This also does the TLS session's own work: its keys and its end.
     ///
     /// # Errors
     /// When the connection fails, or the client does not speak TLS as the configuration wants it.
@@ -100,28 +99,51 @@ impl TlsStream {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Poll::Ready(Err(error)),
             }
-            match self.send(tls) {
-                // The task is woken when the socket takes more. The client may have to send something before
-                // that, so this goes on reading.
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    if self.socket.poll_write_ready(context)?.is_ready() {
-                        continue;
-                    }
-                }
-                sent => sent?,
-            }
-            ready!(self.socket.poll_read_ready(context))?;
-            match tls.read_tls(&mut Socket(&self.socket)) {
-                Ok(_) => {}
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
-                Err(error) => return Poll::Ready(Err(error)),
-            }
-            if let Err(error) = tls.process_new_packets() {
-                // Tells the client the reason, if it still reads.
-                self.send(tls).ok();
-                return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, error)));
+            ready!(self.poll_advance(tls, context))?;
+        }
+    }
+
+    /// Does the handshake. Returns the client's certificate (DER), which is checked, if it has shown one.
+    ///
+    /// # Errors
+    /// As [`Self::poll_read`].
+    pub fn poll_handshake(&self, context: &mut Context<'_>) -> Poll<io::Result<Option<Vec<u8>>>> {
+        let Session { tls, .. } = &mut *self.session.borrow_mut();
+        while tls.is_handshaking() {
+            if ready!(self.poll_advance(tls, context))? {
+                return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
         }
+        Poll::Ready(Ok(tls
+            .peer_certificates()
+            .and_then(<[_]>::first)
+            .map(|certificate| certificate.to_vec())))
+    }
+
+    /// Sends what the session has to send, and gives it what has arrived. `true`: the client has closed its
+    /// side.
+    fn poll_advance(&self, tls: &mut ServerConnection, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
+        match self.send(tls) {
+            // The task is woken when the socket takes more. The client may have to send something before
+            // that, so this goes on reading.
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                if self.socket.poll_write_ready(context)?.is_ready() {
+                    return Poll::Ready(Ok(false));
+                }
+            }
+            sent => sent?,
+        }
+        ready!(self.socket.poll_read_ready(context))?;
+        let count = match tls.read_tls(&mut Socket(&self.socket)) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Ready(Ok(false)),
+            read => read?,
+        };
+        if let Err(error) = tls.process_new_packets() {
+            // Tells the client the reason, if it still reads.
+            self.send(tls).ok();
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, error)));
+        }
+        Poll::Ready(Ok(count == 0))
     }
 
     fn send(&self, tls: &mut ServerConnection) -> io::Result<()> {

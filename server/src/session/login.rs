@@ -9,6 +9,15 @@ use crate::pubsub::SubscriptionKind;
 use crate::users::{Subject, User, UserTable, Users};
 use crate::writer_numbers::Grant;
 
+/// What a client has logged in with.
+#[derive(Clone)]
+pub enum Proof {
+    /// The password with this hash; empty for none.
+    Password(Arc<str>),
+    /// A certificate with the user's name.
+    Certificate,
+}
+
 /// A client's user.
 #[derive(Clone)]
 pub struct Login {
@@ -20,9 +29,9 @@ pub struct Login {
     pub is_authenticated: bool,
     /// This node is cut off, so that the users may have changed without its knowing.
     pub is_in_doubt: bool,
-    /// The client got in while this node may have lacked newer users, by the password with this hash (empty:
-    /// none). It has to fit the users that come, too.
-    on_trial: Option<Arc<str>>,
+    /// The client got in with this while this node may have lacked newer users. It has to fit the users that
+    /// come, too.
+    on_trial: Option<Proof>,
     /// None of the above needs a look before a command.
     needs_no_check: bool,
     /// Its user was deleted, or may not hear any more what it is listening to. The connection is to be
@@ -42,7 +51,7 @@ impl Login {
         let table = users.table();
         let is_open = table.default_user().is_open();
         Self {
-            on_trial: (is_open && !is_sure).then(Arc::default),
+            on_trial: (is_open && !is_sure).then(|| Proof::Password(Arc::default())),
             ..Self::of(table.default_user().clone(), table.version, is_open)
         }
     }
@@ -88,14 +97,14 @@ impl Login {
 }
 
 impl Session {
-    /// Makes the client this user of `table`. `on_trial` is the hash of its password, if this node may lack
-    /// newer users.
-    pub fn log_in(&mut self, table: &UserTable, user: &Arc<User>, on_trial: Option<Arc<str>>) {
+    /// Makes the client this user of `table`. `on_trial` is its proof, if this node may lack newer users.
+    pub fn log_in(&mut self, table: &UserTable, user: &Arc<User>, on_trial: Option<Proof>) {
         self.set_login(Login { on_trial, ..Login::of(user.clone(), table.version, true) });
     }
 
     pub(super) fn set_login(&mut self, mut login: Login) {
         login.set_in_doubt(self.login.is_in_doubt);
+        self.info.is_logged_in.store(login.is_authenticated, Relaxed);
         *self.info.user.lock() = login.user.name.clone();
         (self.login, self.writer) = (login, Grant::default());
     }
@@ -115,7 +124,11 @@ impl Session {
         let on_trial = self.login.on_trial.clone();
         let user = user.filter(|user| {
             table.stored_since <= self.login.version
-                || on_trial.as_ref().is_none_or(|hash| user.accepts(hash))
+                || match &on_trial {
+                    None => true,
+                    Some(Proof::Password(hash)) => user.accepts(hash),
+                    Some(Proof::Certificate) => user.is_on(),
+                }
         });
         match user.filter(|user| {
             !self.login.has_ended && (Arc::ptr_eq(user, &self.login.user) || self.may_go_on_as(user))

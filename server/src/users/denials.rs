@@ -13,7 +13,7 @@ const TEXT_BYTES_MAX: usize = 1024;
 /// What was refused, to whom.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refused {
-    /// `command`, `key`, `channel`, `database` or `auth`.
+    /// `command`, `key`, `channel`, `database`, `auth` or `tls-cert`.
     pub reason: &'static str,
     /// `toplevel`, `multi` or `lua`.
     pub context: &'static str,

@@ -81,6 +81,17 @@ impl User {
         }
     }
 
+    /// Whether this word of ACL SETUSER is a rule, or a part of a selector, and has no password or hash. A
+    /// word that is no rule may be a password whose `>` was forgotten.
+    pub fn is_rule_without_password(word: &[u8]) -> bool {
+        let word = word.strip_prefix(b"(").unwrap_or(word);
+        let is_rule = |rule: &[u8]| Self::new(DEFAULT, false).apply(rule, false).is_ok();
+        word.split(u8::is_ascii_whitespace).all(|rule| {
+            !matches!(rule, [b'>' | b'<' | b'#' | b'!', ..])
+                && (is_rule(rule) || rule.strip_suffix(b")").is_some_and(is_rule))
+        })
+    }
+
     /// This user after some rules. `has_all_channels` is what new selectors, and `reset`, begin with.
     ///
     /// # Errors
@@ -183,6 +194,11 @@ impl User {
     /// Whether any password is right, or would be if the user were on.
     pub fn needs_no_password(&self) -> bool {
         self.needs_no_password
+    }
+
+    /// Whether clients may log in as this user.
+    pub fn is_on(&self) -> bool {
+        self.is_on
     }
 
     /// Whether a client is this user without logging in.

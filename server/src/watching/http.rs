@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use hyper::header::{
+    ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, HeaderValue, X_CONTENT_TYPE_OPTIONS,
+};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Response, StatusCode};
@@ -16,6 +18,7 @@ use hyper_util::rt::TokioIo;
 use tokio::task::{JoinHandle, LocalSet, spawn_local};
 
 use super::watched::{Reply, Watched};
+use crate::config::{Config, host_and_port};
 use crate::platform::{self, Bound, TcpStream};
 
 /// Connections to one address. For one more, the oldest of the host that has most is closed: idle ones must
@@ -29,16 +32,42 @@ const CONNECTION_MS_MAX: u64 = 15_000;
 const POLICY: &str = "default-src 'none'; connect-src 'self'; img-src data:; script-src 'unsafe-inline'; \
     style-src 'unsafe-inline'; frame-ancestors 'none'";
 
+/// The host names that are answered. A web site could otherwise give its own name this node's address, and
+/// read the answers in a visitor's browser (DNS rebinding). That cannot be done with an address.
+pub struct KnownHosts(Vec<String>);
+
+impl KnownHosts {
+    /// `metrics-hosts`, and the names that this node is known to have.
+    pub fn of(config: &Config) -> Self {
+        let (machine, announced) = (platform::machine_name(), &config.cluster_announce_hostname);
+        let own = ["localhost", &machine, announced, &config.cluster_announce_ip];
+        let names = own.into_iter().chain(config.metrics_hosts.iter().map(String::as_str));
+        Self(names.filter_map(host_of).collect())
+    }
+
+    fn has(&self, header: &HeaderValue) -> bool {
+        let host = header.to_str().ok().and_then(host_of);
+        host.is_some_and(|host| host.parse::<IpAddr>().is_ok() || self.0.contains(&host))
+    }
+}
+
+fn host_of(authority: &str) -> Option<String> {
+    let host = host_and_port(authority).map(|(host, _)| host);
+    let host = host.or_else(|| authority.strip_prefix('[')?.strip_suffix(']'))?;
+    Some(host.trim_end_matches('.').to_ascii_lowercase())
+}
+
 /// Serves these ports for as long as the process runs.
-pub async fn serve(listeners: Vec<Bound>, watched: Arc<Watched>) {
+pub async fn serve(listeners: Vec<Bound>, hosts: KnownHosts, watched: Arc<Watched>) {
+    let hosts = Arc::new(hosts);
     let tasks = LocalSet::new();
     for listener in listeners {
-        tasks.spawn_local(accept(listener, watched.clone()));
+        tasks.spawn_local(accept(listener, hosts.clone(), watched.clone()));
     }
     tasks.await;
 }
 
-async fn accept(listener: Bound, watched: Arc<Watched>) {
+async fn accept(listener: Bound, hosts: Arc<KnownHosts>, watched: Arc<Watched>) {
     let listener = match platform::listen(listener) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "metrics-port accepts no connections"),
@@ -62,17 +91,23 @@ async fn accept(listener: Bound, watched: Arc<Watched>) {
         {
             oldest.abort();
         }
-        connections.push_back((from.ip(), spawn_local(answer(stream, watched.clone()))));
+        connections.push_back((from.ip(), spawn_local(answer(stream, hosts.clone(), watched.clone()))));
         // The closed connection gives its descriptor back, and those with a request have their turn.
         tokio::task::yield_now().await;
     }
 }
 
-async fn answer(stream: TcpStream, watched: Arc<Watched>) {
+async fn answer(stream: TcpStream, hosts: Arc<KnownHosts>, watched: Arc<Watched>) {
     let service = service_fn(|request: hyper::Request<_>| {
         let watched = watched.clone();
+        // A browser always names the host. Some health checks do not.
+        let is_known = request.headers().get_all(HOST).iter().all(|host| hosts.has(host));
         async move {
             let reply = match *request.method() {
+                _ if !is_known => Reply::plain(
+                    StatusCode::MISDIRECTED_REQUEST,
+                    "this node does not know that host name: ask by its address, or add the name to metrics-hosts",
+                ),
                 Method::GET | Method::HEAD => watched.get(request.uri().path()).await,
                 _ => Reply::plain(StatusCode::METHOD_NOT_ALLOWED, "this port only shows; use GET"),
             };

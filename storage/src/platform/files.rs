@@ -343,6 +343,19 @@ pub fn create_dir_all(path: &Path) -> io::Result<()> {
     std::fs::create_dir_all(path)
 }
 
+/// Takes all permissions for a file or directory from its group and from other users.
+pub fn make_private(path: &Path) -> io::Result<()> {
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt};
+    #[cfg(feature = "simulation")]
+    if disk::of(path).is_some() {
+        return Ok(());
+    }
+    match std::fs::metadata(path)?.mode() {
+        mode if mode & 0o077 != 0 => std::fs::set_permissions(path, PermissionsExt::from_mode(mode & 0o7700)),
+        _ => Ok(()),
+    }
+}
+
 /// Free bytes on the disk that holds `path`.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     #[cfg(feature = "simulation")]

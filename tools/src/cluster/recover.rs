@@ -50,6 +50,7 @@ pub(super) fn recover(
     input: &mut dyn BufRead,
     out: &mut dyn Write,
 ) -> Result<()> {
+    crate::permissions::check_owner(&arguments.dir)?;
     let data = DataDir::open_offline(&arguments.dir)?;
     let me = data.identity().node;
     let mut group = OfflineGroup::open(&data.metadata(), data.boot())?;

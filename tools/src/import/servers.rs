@@ -80,7 +80,7 @@ impl Servers {
             ("redis" | "rediss", _) => {
                 bail!("{scheme}://{rest} names a database, but all are copied: leave out /{path}")
             }
-            ("", _) => bail!("there is no file or directory {text}, and it is not HOST:PORT"),
+            ("", _) => bail!("there is no file or directory {rest}, and it is not HOST:PORT"),
             _ => bail!("{scheme}:// is not known: use redis://, rediss:// or sentinel://"),
         };
         let with_port = |host: &str| match parse_address(host) {

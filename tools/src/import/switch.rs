@@ -186,7 +186,9 @@ pub(super) fn run_hook(terms: &Terms, source: &Servers, target: &Target) -> Resu
     let Some(hook) = &terms.hook else { return Ok(()) };
     let mut shell = Command::new("sh");
     shell.args(["-c", hook]).env("HOLDFAST_FROM", &source.name).env("HOLDFAST_TO", &target.servers.name);
-    let status = shell.status().context("--on-switch could not be started")?;
+    shell.env_remove(holdfast_server::secrets::ARGUMENTS);
+    let status = crate::permissions::as_started(|| shell.spawn()).and_then(|mut hook| hook.wait());
+    let status = status.context("--on-switch could not be started")?;
     ensure!(
         status.success(),
         "the switch is done, but --on-switch has failed ({status}): send the clients to the target by hand, or run the same command again"

@@ -7,7 +7,6 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use holdfast_server::platform::replace_file;
 use holdfast_server::resp::quoting;
-use holdfast_server::secrets;
 use holdfast_storage::platform::random;
 
 use super::arguments::UpArguments;
@@ -43,8 +42,7 @@ pub(super) fn keep_options(dir: &Path, options: &str) -> Result<()> {
 /// The nodes' options as lines of redis.conf: those given now, or else those of the last start.
 pub(super) fn options(arguments: &UpArguments) -> Result<String> {
     let path = arguments.dir.join(OPTIONS);
-    let hidden = std::env::var(secrets::ENVIRONMENT).unwrap_or_default();
-    if arguments.options.is_empty() && hidden.is_empty() {
+    if arguments.options.is_empty() {
         return match fs::read_to_string(&path) {
             Ok(text) => Ok(text),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
@@ -58,8 +56,7 @@ pub(super) fn options(arguments: &UpArguments) -> Result<String> {
             None => text += &format!(" {}", quoting::quoted(word.as_bytes())),
         }
     }
-    text += &format!("\n{}\n", hidden.trim_end());
-    Ok(text)
+    Ok(text + "\n")
 }
 
 /// The password that the nodes were last started with.

@@ -105,7 +105,7 @@ pub fn save(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         static SAVING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
         let _saving = SAVING.lock();
         let written =
-            platform::replace_file(&path, lines::text_of(&node.users.table().all_rules()).as_bytes());
+            platform::replace_secret_file(&path, lines::text_of(&node.users.table().all_rules()).as_bytes());
         written.map_err(|why| {
             error(format!("There was an error trying to save the ACLs to {}: {why}", path.display()))
         })

@@ -10,8 +10,9 @@ use holdfast_storage::slots::Scratch;
 use smallvec::SmallVec;
 
 use super::cluster;
+use crate::audit::AuditedCommand;
 use crate::command_table::CommandId;
-use crate::commands::context::{DataContext, Next, NodeContext};
+use crate::commands::context::{DataContext, Next, NodeContext, log_outcome};
 use crate::node::Node;
 use crate::platform;
 use crate::resp::ReplyWriter;
@@ -71,7 +72,11 @@ fn begin(node: &Arc<Node>, session: &mut Session, arguments: &[Box<[u8]>], rng: 
     let (protocol, databases) = (session.protocol, node.databases);
     let reply = ReplyWriter::new(&mut bytes, protocol);
     let mut call = DataContext { arguments: &words, data: &mut data, reply, rng, databases };
-    match cluster(&mut NodeContext { call: &mut call, node, session, in_transaction: true }) {
+    let mut result = cluster(&mut NodeContext { call: &mut call, node, session, in_transaction: true });
+    if let Some(command) = AuditedCommand::of(CommandId::Cluster.spec_for(&words), &words, &session.info) {
+        result = log_outcome(command, result);
+    }
+    match result {
         Ok(Next::ReplyLater(reply) | Next::ReplyAfterWait(reply)) => return Part::Pending(reply),
         Ok(Next::Reply | Next::Blocked | Next::Close | Next::AnswerLater(_)) => {}
         Err(error) => {

@@ -23,7 +23,7 @@ fn written(text: &str) -> (tempfile::TempDir, String) {
 fn set(config: &SharedConfig, pairs: &[(&str, &str)]) -> Result<Vec<&'static str>, String> {
     let pairs: Vec<(&[u8], &[u8])> =
         pairs.iter().map(|(name, text)| (name.as_bytes(), text.as_bytes())).collect();
-    config.set(&pairs).map_err(|error| error.to_string())
+    config.set(&pairs, Caller::ADMINISTRATOR).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -127,19 +127,23 @@ fn an_unneeded_directive_is_reported_once_with_its_origin() {
     let config = load(&[&path, "--save", "60", "1"]).unwrap();
     let [note] = config.not_needed() else { panic!("{:?}", config.not_needed()) };
     assert!(note.starts_with(&format!("{path}:1: 'save' is accepted and has no effect: ")), "{note}");
-    assert_eq!(config.get(&[b"save"]), [("save", "900 1 300 10 60 1".to_owned())]);
+    assert_eq!(config.get(&[b"save"], Caller::ADMINISTRATOR), [("save", "900 1 300 10 60 1".to_owned())]);
 }
 
 #[test]
 fn get_answers_patterns_and_older_names() {
     let config = load(&["--maxmemory", "1mb"]).unwrap();
-    assert_eq!(config.get(&[b"MAXMEMORY", b"maxmem?ry"]), [("maxmemory", "1048576".to_owned())]);
-    assert_eq!(config.get(&[b"slave-p*"]), [("slave-priority", "100".to_owned())]);
     assert_eq!(
-        config.get(&[b"*"]).len(),
-        DIRECTIVES.len() + DIRECTIVES.iter().filter(|row| row.alias.is_some()).count()
+        config.get(&[b"MAXMEMORY", b"maxmem?ry"], Caller::ADMINISTRATOR),
+        [("maxmemory", "1048576".to_owned())]
     );
-    assert!(config.get(&[b"nothing"]).is_empty());
+    assert_eq!(config.get(&[b"slave-p*"], Caller::ADMINISTRATOR), [("slave-priority", "100".to_owned())]);
+    assert_eq!(
+        config.get(&[b"*"], Caller::ADMINISTRATOR).len(),
+        DIRECTIVES.iter().filter(|row| row.secrecy != Secrecy::Hidden).count()
+            + DIRECTIVES.iter().filter(|row| row.alias.is_some()).count()
+    );
+    assert!(config.get(&[b"nothing"], Caller::ADMINISTRATOR).is_empty());
 }
 
 #[test]
@@ -194,4 +198,33 @@ fn rewrite_keeps_comments_and_permissions_and_reads_back_the_same() {
 fn rewrite_without_a_file_says_so() {
     let error = load(&[]).unwrap().rewrite("").unwrap_err();
     assert_eq!(error.to_string(), "The server is running without a config file");
+}
+
+#[test]
+fn rewrite_puts_no_secret_where_other_users_can_read_it() {
+    let (_directory, path) = written("port 7000\n");
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
+    let mode = || std::fs::metadata(&path).unwrap().permissions().mode() & 0o777;
+    let config = load(&[&path, "--cluster-secret", "of-the-bus"]).unwrap();
+    config.rewrite("").unwrap();
+    assert_eq!((std::fs::read_to_string(&path).unwrap().as_str(), mode()), ("port 7000\n", 0o644));
+    set(&config, &[("requirepass", "password")]).unwrap();
+    config.rewrite("").unwrap();
+    assert_eq!(mode(), 0o640);
+}
+
+#[test]
+fn a_line_with_a_mistake_shows_no_secret() {
+    for line in [
+        "cluster_secret hunter2",
+        "cluster-secret=hunter2",
+        "requirepas hunter2",
+        "cluster-secret hunter2 more",
+        "archive s3://id:hunter2@bucket",
+        "archive \"s3://id:hunter2@bucket",
+    ] {
+        let (_directory, path) = written(line);
+        let error = format!("{:?}", load(&[&path]).unwrap_err());
+        assert!(!error.contains("hunter2"), "{error}");
+    }
 }

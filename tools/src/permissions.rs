@@ -1,0 +1,43 @@
+//! Keeps the files that the program makes from other users. Nearly all of them have data: logs, images,
+//! backups, archives, spooled imports. The process's umask also covers those that libraries make.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::OnceLock;
+
+use anyhow::{Result, bail};
+use rustix::fs::Mode;
+use rustix::process::{geteuid, umask};
+
+/// The umask with which the process was started.
+static FIRST: OnceLock<Mode> = OnceLock::new();
+
+/// From now on only its owner has permissions for a new file or directory.
+pub fn keep_new_files_private() {
+    FIRST.get_or_init(|| umask(Mode::RWXG | Mode::RWXO));
+}
+
+/// Does `work`, which makes no file with data, under the umask that the user has chosen. No other thread may
+/// make a file meanwhile.
+pub fn as_started<T>(work: impl FnOnce() -> T) -> T {
+    let Some(&first) = FIRST.get() else { return work() };
+    let private = umask(first);
+    let result = work();
+    umask(private);
+    result
+}
+
+/// Checks that the node could read the files that a tool is about to make in its directory.
+///
+/// # Errors
+/// When root works on the directory of another user.
+pub fn check_owner(directory: &Path) -> Result<()> {
+    // A missing directory is reported when it is opened.
+    match directory.join("node").metadata().map(|header| header.uid()) {
+        Ok(owner) if owner != 0 && geteuid().is_root() => bail!(
+            "{} belongs to the user {owner}, whose node could not read files that root makes. Run this with sudo -u '#{owner}'",
+            directory.display()
+        ),
+        _ => Ok(()),
+    }
+}
