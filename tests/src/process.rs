@@ -1,6 +1,6 @@
 //! One node as a real process. It is started with options, can be killed, and can be started again on the
 //! same directory. It ends with the test process, however that ends, because its standard input is a pipe
-//! from there ([`DIE_WITH_STDIN`]).
+//! from there ([`die_with_test`]).
 
 use std::fs::File;
 use std::io::Read;
@@ -20,7 +20,7 @@ pub type Binary = &'static str;
 
 /// Environment variable that makes a node end when its standard input is closed. `node_binary.rs` implements
 /// this.
-pub const DIE_WITH_STDIN: &str = "HOLDFAST_TEST_DIE_WITH_STDIN";
+const DIE_WITH_STDIN: &str = "HOLDFAST_TEST_DIE_WITH_STDIN";
 
 /// A node. Its directory and port stay when its process ends.
 pub struct Node {
@@ -256,6 +256,17 @@ impl Node {
             file.read_to_string(&mut text).expect("the log is text");
         }
         text
+    }
+}
+
+/// Called by a program under test. If a test has started it, it ends when the test's process ends.
+pub fn die_with_test() {
+    if std::env::var_os(DIE_WITH_STDIN).is_some() {
+        std::thread::spawn(|| {
+            let end = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+            eprintln!("the test process has ended ({end:?}), so this node ends, too");
+            std::process::abort();
+        });
     }
 }
 

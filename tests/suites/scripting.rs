@@ -75,6 +75,41 @@ fn time_stands_still_within_a_script_or_a_transaction() {
     assert_ne!(replies[0], two[0], "the transaction has its own time");
 }
 
+/// The texts are those of Redis 8.8 and Valkey 9.1.
+#[test]
+fn a_number_reaches_a_command_in_its_shortest_form() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(SUITE.binary, directory.path(), &[]);
+    let mut client = node.client();
+    for (number, text) in [
+        ("19.99", "19.99"),
+        ("1/3", "0.3333333333333333"),
+        ("1e17", "100000000000000000"),
+        ("-2^62", "-4611686018427387904"),
+        ("2^63", "9223372036854776000"),
+        ("5e18", "5e+18"),
+        ("1e-6", "0.000001"),
+        ("1.5e-7", "1.5e-7"),
+        ("5e-324", "5e-324"),
+        ("-1/0", "-inf"),
+        ("-1/(1/0)", "0"),
+    ] {
+        assert_eq!(client.call(&["EVAL", &format!("return redis.call('echo', {number})"), "0"]).text(), text);
+    }
+}
+
+#[test]
+fn each_script_has_its_own_random_numbers() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(SUITE.binary, directory.path(), &["--io-threads", "1"]);
+    let mut client = node.client();
+    let mut after_a_seed = || {
+        assert_eq!(client.call(&["EVAL", "math.randomseed(0) return math.random(1000)", "0"]).integer(), 171);
+        client.call(&["EVAL", "return {math.random(1e9), math.random(1e9)}", "0"])
+    };
+    assert_ne!(after_a_seed(), after_a_seed(), "a script has inherited the seed of the one before it");
+}
+
 #[test]
 fn script_show_returns_the_text_of_a_known_script() {
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -143,6 +178,9 @@ fn after_a_crash_either_all_changes_of_a_script_are_there_or_none() {
 
 #[test]
 fn no_script_stops_the_node() {
+    const LONG_TABLE: &str =
+        "local fields = '' for i = 0, 29 do fields = fields .. '[2^' .. i .. '] = 1,' end
+        local t = loadstring('return {' .. fields .. '}')() assert(#t == 2^29)";
     let directory = tempfile::tempdir().expect("a temporary directory");
     let options = ["--io-threads", "2", "--busy-reply-threshold", "1000"];
     let node = Node::started(SUITE.binary, directory.path(), &options);
@@ -158,6 +196,14 @@ fn no_script_stops_the_node() {
         "while true do pcall(string.match, string.rep('a', 40), string.rep('a?', 40) .. string.rep('a', 40)) end",
         "return string.gsub(string.rep('a', 1000), string.rep('a*', 20) .. 'b', '')",
         "for found in string.gfind(string.rep('a', 1000), string.rep('.-', 20) .. 'b') do end",
+        "return string.find(string.rep('a', 1e7), '[' .. string.rep('b', 1990) .. 'a]*c')",
+        "return string.find(string.rep('(', 1e7), '%b()')",
+        "return string.find(string.rep('a', 1e7), '^(a*)%1b')",
+        "return string.gsub(string.rep('a', 1e6), '(b?)', string.rep('%1', 1e6))",
+        &format!("{LONG_TABLE} while true do table.insert(t, 1, 1) end"),
+        &format!("{LONG_TABLE} while true do table.remove(t, 1) end"),
+        "cjson.encode_sparse_array(false, 0) while true do pcall(cjson.encode, {[2^53] = 1}) end",
+        "loadstring('local function f() return f() end f()')()",
         "coroutine.wrap(function() while true do end end)()",
         "while true do coroutine.resume(coroutine.create(function() while true do end end)) end",
         "local f = coroutine.wrap(function() while true do pcall(coroutine.yield) coroutine.yield() end end) while true do f() end",

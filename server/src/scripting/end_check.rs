@@ -33,6 +33,21 @@ pub fn with<R>(running: &Arc<RunningScript>, work: impl FnOnce() -> R) -> R {
     result
 }
 
+/// Counts the steps of a loop that can take long, and checks now and then whether the script may go on.
+#[derive(Default)]
+pub struct Steps(u32);
+
+impl Steps {
+    /// Counts one step.
+    ///
+    /// # Errors
+    /// As [`check`].
+    pub fn count(&mut self) -> mlua::Result<()> {
+        self.0 = (self.0 + 1) % 1024;
+        if self.0 == 0 { check() } else { Ok(()) }
+    }
+}
+
 /// Whether the script of this thread may go on.
 ///
 /// # Errors

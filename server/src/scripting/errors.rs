@@ -50,7 +50,9 @@ fn is_refusal(error: &Error) -> bool {
 /// The line of the script that is running. While a function outside the script runs, it is the line that
 /// called it.
 fn line(lua: &Lua) -> Option<usize> {
-    (0..)
+    // Each tail call counts as a level, and a script can make hundreds of millions of them.
+    const LEVELS_MAX: usize = 1000;
+    (0..LEVELS_MAX)
         .map_while(|level| {
             lua.inspect_stack(level, |at| {
                 at.current_line().filter(|_| matches!(at.source().source.as_deref(), Some(SCRIPT | FUNCTION)))

@@ -263,7 +263,7 @@ fn call_words(state: *mut lua_State, calls: &mut RedisCalls<'_, '_, '_>) -> bool
                 ffi::LUA_TSTRING => Word::Text(string_at(state, index)),
                 ffi::LUA_TNUMBER => {
                     let start = numbers.len();
-                    numbers::write_argument(ffi::lua_tonumber(state, index), &mut numbers);
+                    numbers.extend_from_slice(&numbers::argument(ffi::lua_tonumber(state, index)));
                     Word::Number(start..numbers.len())
                 }
                 _ => return calls.refuse("ERR Lua redis lib command arguments must be strings or integers"),

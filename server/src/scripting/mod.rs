@@ -3,7 +3,7 @@
 //! none. A script that runs for longer than `busy-reply-threshold` is ended, because it keeps its slots
 //! locked and its worker's other clients wait. Modules in layer order, lowest first.
 
-/// Formats numbers as C does.
+/// The texts of numbers.
 mod numbers;
 /// Ends scripts that run for too long.
 mod end_check;
@@ -11,12 +11,10 @@ mod end_check;
 mod errors;
 /// Ends scripts whose single steps take long.
 mod interrupt;
-/// Strings and closures on Lua's stack.
+/// Strings on Lua's stack.
 mod lua_stack;
 /// Coroutines, which can be interrupted.
 mod coroutines;
-/// `string.find` and its relatives, which can be interrupted.
-mod patterns;
 /// Converts what a script returns to its reply.
 mod values;
 /// The Lua libraries cjson, cmsgpack, struct and bit.
@@ -25,6 +23,8 @@ mod lua_libraries;
 mod redis_call;
 /// What every script uses, on Lua's C interface.
 mod lua_calls;
+/// `math.random`, with a generator for each script.
+mod random;
 /// A worker's Lua state. A script cannot leave anything in it for the next one.
 mod vm;
 /// Runs a script or a function within its limits.
@@ -102,6 +102,12 @@ mod tests {
     #[test]
     fn lua_has_no_loader_of_bytecode() {
         let script = "return loadstring(string.dump(function() end)) == nil";
+        assert!(mlua::Lua::new().load(script).eval::<bool>().unwrap());
+    }
+
+    #[test]
+    fn a_long_text_is_found_in_a_longer_one_without_comparing_each_place() {
+        let script = "return string.find(('a'):rep(2e7), ('a'):rep(1e7) .. 'b', 1, true) == nil";
         assert!(mlua::Lua::new().load(script).eval::<bool>().unwrap());
     }
 

@@ -1,18 +1,19 @@
-//! Formats doubles as C's `%g` does, because scripts compare and store such texts.
+//! The texts of a script's numbers. Scripts compare and store them, so they are the same as in Redis.
 
+use holdfast_storage::number::format_f64;
 use smallvec::SmallVec;
 
-/// Appends the text that a number of a script becomes as an argument of a command.
-pub fn write_argument(number: f64, out: &mut SmallVec<[u8; 32]>) {
-    const BEYOND_I64: f64 = 9_223_372_036_854_775_808.0;
-    if (-BEYOND_I64..BEYOND_I64).contains(&number) && number.trunc() == number {
-        out.extend_from_slice(itoa::Buffer::new().format(number as i64).as_bytes());
-    } else {
-        out.extend_from_slice(general(number, 17).as_bytes());
+/// The text that a number becomes as an argument of a command: the shortest one that is read as the same
+/// number.
+pub fn argument(number: f64) -> SmallVec<[u8; 32]> {
+    // Unlike in a reply, zero has no sign here, and NaN has one.
+    if number.is_nan() && number.is_sign_negative() {
+        return SmallVec::from_slice(b"-nan");
     }
+    SmallVec::from_slice(&format_f64(if number == 0.0 { 0.0 } else { number }))
 }
 
-/// Formats `number` with at most `digits` significant digits, as `%.{digits}g`.
+/// Formats `number` with at most `digits` significant digits, as C's `%.{digits}g`.
 pub fn general(number: f64, digits: usize) -> String {
     if !number.is_finite() || number == 0.0 {
         let sign = if number.is_sign_negative() { "-" } else { "" };

@@ -1,9 +1,9 @@
 -- The tables that scripts see. All clients' scripts share them, so no script may change them. Returns the functions that run scripts.
 local host = ...
 local next = next
-local error, pairs, select, tonumber, tostring, type, unpack = error, pairs, select, tonumber, tostring, type, unpack
+local error, pairs, select, tostring, type, unpack = error, pairs, select, tostring, type, unpack
 local pcall, xpcall, rawget, rawset, setmetatable = pcall, xpcall, rawget, rawset, setmetatable
-local loadstring, sub, rep, find, concat = loadstring, string.sub, string.rep, string.find, table.concat
+local loadstring, sub, find, concat = loadstring, string.sub, string.find, table.concat
 local globals = _G
 
 local protected = {}
@@ -66,50 +66,19 @@ function redis.breakpoint()
 end
 function redis.debug() end
 
--- With extreme arguments, some of Lua's functions in C crash the process or never end. So their arguments are checked first.
-local function unpacked(list, first, last)
-    local from, to = tonumber(first or 1), tonumber(last or #list)
-    if from and to and (to - from >= 7999 or from ~= from or to ~= to or from < -2^31 or to >= 2^31) then
-        error("too many results to unpack", 2)
-    end
-    -- unpack's own arguments also take space on the stack.
-    if first == nil and last == nil then
-        return unpack(list)
-    end
-    return unpack(list, first, last)
-end
-local strings, tables = {}, {}
-for name, run in pairs(string) do
-    strings[name] = run
-end
+-- Lua's functions in C check their arguments themselves (server/lua/edits.rs).
+math.random, math.randomseed = host.random, host.randomseed
+local tables = {}
 for name, run in pairs(table) do
     tables[name] = run
 end
-function strings.rep(text, count)
-    text, count = tostring(text), tonumber(count) or 0
-    if text == "" then
-        return ""
-    elseif #text * count > 5e8 then
-        error("resulting string too large", 2)
-    elseif #text * count > 1e6 then
-        host.check_end()
-    end
-    return rep(text, count)
-end
-for name, run in pairs(host.patterns) do
-    strings[name] = run
-end
-strings.gfind = strings.gmatch -- Its name in older versions.
 for _, name in pairs({ "insert", "remove", "sort", "setn" }) do
     local run = table[name]
     tables[name] = run and function(list, ...)
         if protected[list] then
             refuse_call()
         end
-        local place = name == "insert" and select("#", ...) > 1 and tonumber((...))
-        if place and not (place >= -1e6 and place <= 1e9) then
-            error("bad argument #2 to 'insert' (position out of bounds)", 2)
-        elseif type(list) == "table" and #list > 1e4 then
+        if type(list) == "table" and #list > 1e4 then
             host.check_end()
         end
         return run(list, ...)
@@ -149,18 +118,12 @@ function tables.sort(list, order)
     return sort(list, interruptible(order))
 end
 
-local coroutines = {}
-for name, run in pairs(coroutine) do
-    coroutines[name] = run
-end
-coroutines.resume, coroutines.wrap = host.resume, host.wrap
-
 local base = {
     assert = assert, error = error, getmetatable = getmetatable,
     gcinfo = host.kilobytes, ipairs = ipairs, rawequal = rawequal, rawget = rawget, select = select,
-    setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type, unpack = unpacked, _VERSION = _VERSION,
-    string = readonly(strings), table = readonly(tables), math = readonly(math), os = readonly({ clock = os.clock }),
-    coroutine = readonly(coroutines),
+    setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type, unpack = unpack, _VERSION = _VERSION,
+    string = readonly(string), table = readonly(tables), math = readonly(math), os = readonly({ clock = os.clock }),
+    coroutine = readonly(coroutine),
     redis = readonly(redis), server = readonly(redis),
     cjson = readonly(host.cjson), cmsgpack = readonly(host.cmsgpack), struct = readonly(host.struct), bit = readonly(host.bit),
     _G = globals,
@@ -236,8 +199,6 @@ setmetatable(base, nothing_else)
 function base.collectgarbage(what)
     return what == "count" and host.kilobytes() or 0
 end
--- Methods of strings are the checked functions, too.
-getmetatable("").__index = strings
 getmetatable("").__metatable = sealed
 for name in pairs(globals) do
     globals[name] = nil

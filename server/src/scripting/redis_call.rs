@@ -60,6 +60,8 @@ pub struct RedisCalls<'r, 'c, 's> {
     limit: GroupLimit,
     /// The protocol that the script has chosen with `redis.setresp`.
     pub protocol: Protocol,
+    /// See [`Self::random_state`].
+    random_state: Option<u64>,
     /// The reply to the script's client.
     pub reply: &'r mut ReplyWriter<'c>,
     output: Vec<u8>,
@@ -91,6 +93,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             written_bytes: 0,
             limit: GroupLimit { request_bytes: arguments.iter().map(|word| word.len()).sum() },
             protocol: Protocol::Resp2,
+            random_state: None,
             reply,
             output: Vec::new(),
             is_called: false,
@@ -138,6 +141,11 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         } else {
             user.has_command(&subject)
         })
+    }
+
+    /// The state of the script's `math.random`. It is random at first.
+    pub fn random_state(&mut self) -> &mut u64 {
+        self.random_state.get_or_insert_with(|| self.rng.u64(..))
     }
 
     /// Makes `text` the output. Always `false`, as [`Self::call`] for an error.

@@ -16,7 +16,7 @@ use super::errors::{FUNCTION, SCRIPT, as_raised, error_for_script, message, own_
 use super::lua_calls::{self, Ended, KeptFunction};
 use super::lua_libraries::JsonSettings;
 use super::redis_call::RedisCalls;
-use super::{coroutines, interrupt, lua_libraries, patterns, values};
+use super::{coroutines, interrupt, lua_libraries, numbers, random, values};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::CommandResult;
 use crate::function_libraries::{Library, ScriptFlags, is_valid_name, without_shebang};
@@ -362,16 +362,18 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>) -> mlua::Result<Table
     let caught = |lua: &Lua, error| end_check::check().and_then(|()| error_for_script(lua, error, false));
     host.raw_set("error_for_script", lua.create_function(caught)?)?;
     let ended = |lua: &Lua, error| end_check::check().and_then(|()| as_raised(lua, error));
-    coroutines::add_to(lua, &host, &lua.create_function(ended)?)?;
+    coroutines::prepare(lua, lua.create_function(ended)?)?;
     host.raw_set("on_error", lua.create_function(|lua, error| error_for_script(lua, error, true))?)?;
     // For functions that take long without running an instruction of the script.
-    host.raw_set("check_end", lua.create_function(|_, (): ()| end_check::check())?)?;
-    host.raw_set("patterns", patterns::functions(lua)?)?;
+    let check_end = lua.create_function(|_, (): ()| end_check::check())?;
+    lua.set_named_registry_value(holdfast_lua::CHECK_END, &check_end)?;
+    host.raw_set("check_end", check_end)?;
     lua_calls::add_to(lua, &host)?;
-    let setresp = move |_: &Lua, version: Value| {
-        let protocol = match version {
-            Value::Integer(2) => Protocol::Resp2,
-            Value::Integer(3) => Protocol::Resp3,
+    random::add_to(lua, &host)?;
+    let setresp = move |lua: &Lua, words: MultiValue| {
+        let protocol = match whole_number(lua, only_argument("setresp", words)?)? {
+            Some(2) => Protocol::Resp2,
+            Some(3) => Protocol::Resp3,
             _ => return Err(refuse("ERR RESP version must be 2 or 3.")),
         };
         lua_calls::of_running_script(|calls| calls.protocol = protocol)
@@ -379,9 +381,11 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>) -> mlua::Result<Table
     };
     host.raw_set("setresp", lua.create_function(setresp)?)?;
     let acl_check_cmd = move |lua: &Lua, words: MultiValue| {
-        let text = |word| {
-            lua.coerce_string(word)?
-                .ok_or_else(|| refuse("ERR Lua redis lib command arguments must be strings or integers"))
+        let text = |word| match word {
+            Value::String(text) => Ok(text),
+            Value::Integer(number) => lua.create_string(&*numbers::argument(number as f64)),
+            Value::Number(number) => lua.create_string(&*numbers::argument(number)),
+            _ => Err(refuse("ERR Lua redis lib command arguments must be strings or integers")),
         };
         let words = words.into_iter().map(text).collect::<mlua::Result<Vec<_>>>()?;
         let words: Vec<_> = words.iter().map(|word| word.as_bytes()).collect();
@@ -394,11 +398,8 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>) -> mlua::Result<Table
     host.raw_set("acl_check_cmd", lua.create_function(acl_check_cmd)?)?;
     // Every change is logged and replicated, whatever a script chooses here.
     let set_repl = move |lua: &Lua, words: MultiValue| {
-        let Ok([flags]) = <[Value; 1]>::try_from(words.into_vec()) else {
-            return Err(refuse("ERR redis.set_repl() requires two arguments."));
-        };
-        let flags = lua.coerce_number(flags)?.unwrap_or_default().trunc();
-        match (0.0..=3.0).contains(&flags) {
+        let flags = whole_number(lua, only_argument("set_repl", words)?)?.unwrap_or_default();
+        match (0..=3).contains(&flags) {
             true => Ok(()),
             false => Err(refuse(
                 "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
@@ -406,28 +407,25 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>) -> mlua::Result<Table
         }
     };
     host.raw_set("set_repl", lua.create_function(set_repl)?)?;
-    let sha1hex = move |_: &Lua, words: MultiValue| match &*words.into_vec() {
-        [Value::String(text)] => Ok(Sha::of(&text.as_bytes()).to_string()),
-        [Value::Integer(number)] => Ok(Sha::of(number.to_string().as_bytes()).to_string()),
-        [_] => Ok(Sha::of(b"").to_string()),
-        _ => Err(refuse("ERR wrong number of arguments")),
+    let sha1hex = move |lua: &Lua, words: MultiValue| {
+        let Ok([word]) = <[Value; 1]>::try_from(words.into_vec()) else {
+            return Err(refuse("ERR wrong number of arguments"));
+        };
+        let sha = lua.coerce_string(word)?.map_or_else(|| Sha::of(b""), |text| Sha::of(&text.as_bytes()));
+        Ok(sha.to_string())
     };
     host.raw_set("sha1hex", lua.create_function(sha1hex)?)?;
-    let log = move |_: &Lua, words: MultiValue| {
-        let words = words.into_vec();
-        let [level, texts @ ..] = &*words else {
+    let log = move |lua: &Lua, mut words: MultiValue| {
+        let Some(level) = words.pop_front().filter(|_| !words.is_empty()) else {
             return Err(refuse("ERR redis.log() requires two arguments or more."));
         };
-        if texts.is_empty() {
-            return Err(refuse("ERR redis.log() requires two arguments or more."));
-        }
-        let text: Vec<String> = texts.iter().filter_map(|text| text.to_string().ok()).collect();
-        let mut text = text.join(" ");
-        text.truncate(text.floor_char_boundary(LOG_BYTES_MAX));
+        let level = whole_number(lua, level)?;
+        let level = level.ok_or_else(|| refuse("ERR First argument must be a number (log level)."))?;
+        let text = log_line(lua, words)?;
         match level {
-            Value::Integer(0) => tracing::debug!(script = text),
-            Value::Integer(1 | 2) => tracing::info!(script = text),
-            Value::Integer(3) => tracing::warn!(script = text),
+            0 => tracing::debug!(script = text),
+            1 | 2 => tracing::info!(script = text),
+            3 => tracing::warn!(script = text),
             _ => return Err(refuse("ERR Invalid log level.")),
         }
         Ok(())
@@ -441,6 +439,29 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>) -> mlua::Result<Table
     host.raw_set("kilobytes", lua.create_function(kilobytes)?)?;
     lua_libraries::add_to(lua, &host, json_settings)?;
     Ok(host)
+}
+
+/// The argument of a function of `redis` that takes exactly one.
+fn only_argument(function: &str, words: MultiValue) -> mlua::Result<Value> {
+    let refusal = |_| Error::external(Refused(format!("ERR redis.{function}() requires one argument.")));
+    <[Value; 1]>::try_from(words.into_vec()).map(|[word]| word).map_err(refusal)
+}
+
+/// A number, or the text of one, without its fraction.
+fn whole_number(lua: &Lua, value: Value) -> mlua::Result<Option<i64>> {
+    Ok(lua.coerce_number(value)?.map(values::truncated))
+}
+
+/// Joins the strings and numbers for `redis.log`. It copies only what is logged, because a script can pass
+/// the same huge string thousands of times.
+fn log_line(lua: &Lua, words: MultiValue) -> mlua::Result<String> {
+    let mut line = Vec::new();
+    for word in words {
+        let Some(text) = lua.coerce_string(word)? else { continue };
+        let (space, text) = ((!line.is_empty()).then_some(b' '), text.as_bytes());
+        line.extend(space.iter().chain(text.iter()).take(LOG_BYTES_MAX - line.len()));
+    }
+    Ok(String::from_utf8_lossy(&line).into_owned())
 }
 
 /// The version in the form of `redis.REDIS_VERSION_NUM`: 0x00MMmmpp.

@@ -14,6 +14,10 @@ mod archive;
 mod bus;
 /// What clients send, and the configuration.
 mod clients;
+/// Makes Lua scripts from bytes.
+mod lua_grammar;
+/// Scripts.
+mod lua;
 /// The first inputs, made by the formats' own writers.
 pub mod seeds;
 /// Random changes of known inputs.
@@ -23,7 +27,7 @@ pub mod mutate;
 pub type Target = fn(&[u8]);
 
 /// All targets; the corpus of each is in `corpus/<name>.hex`.
-pub const TARGETS: [(&str, Target); 21] = [
+pub const TARGETS: [(&str, Target); 22] = [
     ("value", disk::value),
     ("mutations", disk::mutations),
     ("log-record", disk::log_record),
@@ -45,4 +49,5 @@ pub const TARGETS: [(&str, Target); 21] = [
     ("redis-conf", clients::redis_conf),
     ("redis-payload", clients::redis_payload),
     ("redis-file", clients::redis_file),
+    ("lua", lua::script),
 ];

@@ -1,12 +1,14 @@
 //! `bit`: operations on numbers as 32 bits, as in LuaBitOp.
 
-use mlua::{Lua, Table, Value, Variadic};
+use mlua::{Lua, Table, Variadic};
 
 type Fold = fn(i32, i32) -> i32;
 type Shift = fn(i32, u32) -> i32;
 
+/// The low 32 bits of a number, rounded. In a sum with 2^52 + 2^51 they are the low bits of the mantissa.
+/// Beyond 2^51 the result is meaningless, but the same as in Redis.
 fn bits(number: f64) -> i32 {
-    number.round_ties_even() as i64 as i32
+    (number + (3_u64 << 51) as f64).to_bits() as i32
 }
 
 /// Creates the library's table.
@@ -33,12 +35,8 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
         let run = move |_: &Lua, (number, by): (f64, f64)| Ok(shift(bits(number), bits(by) as u32 & 31));
         table.raw_set(name, lua.create_function(run)?)?;
     }
-    let tohex = |_: &Lua, (number, digits): (f64, Value)| {
-        let digits = match digits {
-            Value::Integer(digits) => digits as i32,
-            Value::Number(digits) => bits(digits),
-            _ => 8,
-        };
+    let tohex = |_: &Lua, (number, digits): (f64, Option<f64>)| {
+        let digits = digits.map_or(8, bits);
         let text = format!("{:08x}", bits(number));
         let text = &text[8 - digits.unsigned_abs().min(8) as usize..];
         Ok(if digits < 0 { text.to_uppercase() } else { text.to_owned() })

@@ -3,8 +3,8 @@
 use mlua::{Lua, MultiValue, Table, Value};
 
 use super::errors::raised;
-use super::tables::{BYTES_MAX, list_length};
-use crate::scripting::end_check;
+use super::tables::{BYTES_MAX, RESULTS_MAX, list_length};
+use crate::scripting::end_check::{self, Steps};
 
 /// Deepest nesting of tables. Tables below it become nil.
 const DEPTH_MAX: usize = 16;
@@ -47,9 +47,12 @@ fn unpack(lua: &Lua, text: &[u8], limit: i64, offset: i64) -> mlua::Result<Multi
         return Err(raised(lua, &refusal));
     };
     let wants_all = limit == 0 && start == 0;
-    let mut reader = Reader { bytes };
+    let mut reader = Reader { bytes, steps: Steps::default() };
     let mut values = Vec::new();
     while !reader.bytes.is_empty() && (wants_all || values.len() < limit) {
+        if values.len() >= RESULTS_MAX {
+            return Err(raised(lua, "too many results to unpack"));
+        }
         values.push(reader.value(lua, 0)?);
     }
     if !wants_all {
@@ -98,16 +101,12 @@ fn pack(value: &Value, out: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
                 }
                 return Ok(());
             }
-            let mut count = 0;
-            let mut pairs = Vec::new();
+            length(table.pairs::<Value, Value>().count(), (0x80, 16), [0, 0xde, 0xdf], out);
             for pair in table.pairs::<Value, Value>() {
                 let (key, value) = pair?;
-                pack(&key, &mut pairs, depth + 1)?;
-                pack(&value, &mut pairs, depth + 1)?;
-                count += 1;
+                pack(&key, out, depth + 1)?;
+                pack(&value, out, depth + 1)?;
             }
-            length(count, (0x80, 16), [0, 0xde, 0xdf], out);
-            out.extend_from_slice(&pairs);
         }
         _ => out.push(0xc0),
     }
@@ -163,6 +162,7 @@ fn pack_integer(number: i64, out: &mut Vec<u8>) {
 
 struct Reader<'b> {
     bytes: &'b [u8],
+    steps: Steps,
 }
 
 impl<'b> Reader<'b> {
@@ -182,6 +182,7 @@ impl<'b> Reader<'b> {
         if depth > 128 {
             return Err(raised(lua, "Bad data format in input."));
         }
+        self.steps.count()?;
         let signed = |number: u64, bits: u32| Value::Integer((number << (64 - bits)) as i64 >> (64 - bits));
         let kind = self.number(lua, 1)? as u8;
         Ok(match kind {

@@ -3,6 +3,8 @@
 use mlua::{Lua, MultiValue, Table, Value};
 
 use super::errors::raised;
+use super::tables::{BYTES_MAX, RESULTS_MAX};
+use crate::scripting::end_check::Steps;
 
 /// Largest size of an integer that a format may name, in bytes.
 const SIZE_MAX: usize = 32;
@@ -64,11 +66,12 @@ struct Items<'f> {
     format: &'f [u8],
     is_big: bool,
     alignment: usize,
+    steps: Steps,
 }
 
 impl<'f> Items<'f> {
     fn new(format: &'f [u8]) -> Self {
-        Self { format, is_big: false, alignment: 1 }
+        Self { format, is_big: false, alignment: 1, steps: Steps::default() }
     }
 
     fn number(&mut self, lua: &Lua, default: usize) -> mlua::Result<usize> {
@@ -94,6 +97,7 @@ impl<'f> Items<'f> {
 
     fn next(&mut self, lua: &Lua) -> mlua::Result<Option<Item>> {
         while let Some((&option, rest)) = self.format.split_first() {
+            self.steps.count()?;
             self.format = rest;
             let kind = match option {
                 b'b' => ItemType::Signed(1),
@@ -151,6 +155,9 @@ fn pack(lua: &Lua, (format, values): (mlua::LuaString, MultiValue)) -> mlua::Res
     let (mut items, mut out) = (Items::new(&format), Vec::new());
     let mut values = values.into_iter();
     while let Some(item) = items.next(lua)? {
+        if out.len() > BYTES_MAX {
+            return Err(raised(lua, "more than 512 MB cannot be packed"));
+        }
         out.resize(out.len() + items.padding(&item, out.len()), 0);
         if item.kind == ItemType::Padding {
             out.push(0);
@@ -180,8 +187,9 @@ fn pack(lua: &Lua, (format, values): (mlua::LuaString, MultiValue)) -> mlua::Res
             ItemType::Float => out.extend(items.bytes(&(number()? as f32).to_le_bytes())),
             ItemType::Double => out.extend(items.bytes(&number()?.to_le_bytes())),
             ItemType::Text | ItemType::Bytes(_) => {
-                let Some(text) = lua.coerce_string(value.clone())? else {
-                    let text = format!("bad argument to 'pack' (string expected, got {})", value.type_name());
+                let kind = value.type_name();
+                let Some(text) = lua.coerce_string(value)? else {
+                    let text = format!("bad argument to 'pack' (string expected, got {kind})");
                     return Err(raised(lua, &text));
                 };
                 let text = text.as_bytes();
@@ -216,6 +224,9 @@ fn unpack(
     while let Some(item) = items.next(lua)? {
         if at > data.len() {
             return Err(short());
+        }
+        if values.len() >= RESULTS_MAX {
+            return Err(raised(lua, "too many results to unpack"));
         }
         at += items.padding(&item, at);
         let mut size = item.size();
@@ -260,6 +271,6 @@ fn unpack(
             }
         }
     }
-    values.push(Value::Integer(at as i64 + 1));
+    values.push(Value::Number(at as f64 + 1.0));
     Ok(MultiValue::from_iter(values))
 }

@@ -6,6 +6,9 @@ use mlua::{Table, Value};
 /// several times would never end.
 pub const BYTES_MAX: usize = 512 << 20;
 
+/// Most values that a library returns. Lua has no room for more.
+pub const RESULTS_MAX: usize = 8000;
+
 /// The length of a table that is a list, with the keys 1 to n and no others. `None` for other tables.
 pub fn list_length(table: &Table) -> mlua::Result<Option<usize>> {
     let (mut count, mut highest) = (0, 0);

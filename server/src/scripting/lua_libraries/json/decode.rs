@@ -3,6 +3,7 @@
 use mlua::{Lua, Table, Value};
 
 use super::settings::Settings;
+use crate::scripting::end_check::Steps;
 use crate::scripting::lua_libraries::errors::raised;
 
 /// Deepest nesting of lists and objects, whatever limit a script sets. Each open one needs a reference in
@@ -192,7 +193,9 @@ impl Reader<'_> {
     /// the worker's stack, so their nesting cannot exhaust the stack.
     fn value(&mut self, mut token: Token, mut position: usize) -> mlua::Result<Value> {
         let mut open: Vec<Open> = Vec::new();
+        let mut steps = Steps::default();
         'values: loop {
+            steps.count()?;
             let mut value = match token {
                 Token::Text(text) => Value::String(self.lua.create_string(text)?),
                 Token::Number(number) => Value::Number(number),
@@ -248,8 +251,7 @@ impl Reader<'_> {
                         return Err(self.unexpected(wanted, &other, position));
                     }
                 }
-                value = Value::Table(table.clone());
-                open.pop();
+                value = Value::Table(open.pop().expect("it was the last one").table);
             }
         }
     }

@@ -3,7 +3,7 @@
 use mlua::{Lua, Table, Value};
 
 use super::settings::{Invalid, Settings};
-use crate::scripting::end_check;
+use crate::scripting::end_check::{self, Steps};
 use crate::scripting::lua_libraries::errors::{raised, type_name};
 use crate::scripting::lua_libraries::tables::{BYTES_MAX, list_index};
 use crate::scripting::numbers::general;
@@ -33,7 +33,7 @@ fn cannot(value: &Value, why: &str) -> Failure {
 /// When JSON does not have such a value, the settings refuse it, tables are nested too deeply, or the text is
 /// too long.
 pub fn text(lua: &Lua, value: &Value, settings: &Settings) -> mlua::Result<Vec<u8>> {
-    let mut writer = Writer { settings, out: Vec::new() };
+    let mut writer = Writer { settings, out: Vec::new(), steps: Steps::default() };
     writer.value(value, 0).map_err(|error| match error {
         Failure::Text(text) => raised(lua, &text),
         Failure::Lua(error) => error,
@@ -44,13 +44,20 @@ pub fn text(lua: &Lua, value: &Value, settings: &Settings) -> mlua::Result<Vec<u
 struct Writer<'s> {
     settings: &'s Settings,
     out: Vec<u8>,
+    steps: Steps,
 }
 
 impl Writer<'_> {
-    fn value(&mut self, value: &Value, depth: i64) -> Result<(), Failure> {
+    /// Called for each value, and for each piece of a string.
+    fn check_limits(&mut self) -> Result<(), Failure> {
         if self.out.len() > BYTES_MAX {
             return Err(Failure::Text("Cannot serialise: more than 512 MB".into()));
         }
+        Ok(self.steps.count()?)
+    }
+
+    fn value(&mut self, value: &Value, depth: i64) -> Result<(), Failure> {
+        self.check_limits()?;
         match value {
             Value::Nil => self.out.extend_from_slice(b"null"),
             Value::LightUserData(pointer) if pointer.0.is_null() => self.out.extend_from_slice(b"null"),
@@ -59,7 +66,7 @@ impl Writer<'_> {
             }
             Value::Integer(number) => self.number(*number as f64)?,
             Value::Number(number) => self.number(*number)?,
-            Value::String(text) => self.text(&text.as_bytes()),
+            Value::String(text) => self.text(&text.as_bytes())?,
             Value::Table(table) => self.table(table, depth + 1)?,
             other => return Err(cannot(other, "type not supported")),
         }
@@ -78,8 +85,17 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn text(&mut self, text: &[u8]) {
+    fn text(&mut self, text: &[u8]) -> Result<(), Failure> {
         self.out.push(b'"');
+        for piece in text.chunks(256) {
+            self.check_limits()?;
+            self.escaped(piece);
+        }
+        self.out.push(b'"');
+        Ok(())
+    }
+
+    fn escaped(&mut self, text: &[u8]) {
         for &byte in text {
             match byte {
                 b'"' | b'\\' | b'/' => self.out.extend_from_slice(&[b'\\', byte]),
@@ -92,7 +108,6 @@ impl Writer<'_> {
                 _ => self.out.push(byte),
             }
         }
-        self.out.push(b'"');
     }
 
     fn table(&mut self, table: &Table, depth: i64) -> Result<(), Failure> {
@@ -128,10 +143,7 @@ impl Writer<'_> {
 
     fn key(&mut self, key: &Value) -> Result<(), Failure> {
         let number = match key {
-            Value::String(text) => {
-                self.text(&text.as_bytes());
-                return Ok(());
-            }
+            Value::String(text) => return self.text(&text.as_bytes()),
             Value::Integer(number) => *number as f64,
             Value::Number(number) => *number,
             other => return Err(cannot(other, "table key must be a number or string")),

@@ -1,0 +1,75 @@
+//! `math.random` and `math.randomseed`. Each script has a generator of its own, so its numbers do not depend
+//! on other scripts. After `math.randomseed` they are the same as in Redis: those of POSIX's `lrand48`.
+//! Without a seed they are different in each run.
+
+#![expect(unsafe_code, reason = "Lua's C interface checks the arguments, with the errors that scripts know")]
+
+use std::ffi::{CStr, c_int};
+
+use mlua::ffi::{self, lua_State};
+use mlua::{Lua, Table};
+
+use super::{lua_calls, values};
+
+/// Adds `random` and `randomseed` to the table `host`.
+///
+/// # Errors
+/// When Lua has no memory for them.
+pub fn add_to(lua: &Lua, host: &Table) -> mlua::Result<()> {
+    // SAFETY: they keep to the rules of a C function: arguments on the stack, the number of results returned.
+    unsafe {
+        host.raw_set("random", lua.create_c_function(random)?)?;
+        host.raw_set("randomseed", lua.create_c_function(randomseed)?)
+    }
+}
+
+/// Advances the generator. Returns a number from 0 to just below 1.
+fn next_fraction(state: &mut u64) -> f64 {
+    const HIGHEST: u64 = (1 << 31) - 1;
+    *state = state.wrapping_mul(0x5_DEEC_E66D).wrapping_add(11) % (1 << 48);
+    ((*state >> 17) % HIGHEST) as f64 / HIGHEST as f64
+}
+
+/// `math.random ([m [, n]])`
+unsafe extern "C-unwind" fn random(state: *mut lua_State) -> c_int {
+    // The prelude does not show `math` to a library that is being loaded, so there is a running script.
+    let fraction = lua_calls::of_running_script(|calls| next_fraction(calls.random_state()));
+    let fraction = fraction.unwrap_or_default();
+    const EMPTY: &CStr = c"interval is empty";
+    // SAFETY: Lua calls this with a valid state and has room for the result. Nothing here needs dropping.
+    unsafe {
+        let count = ffi::lua_gettop(state);
+        let (low, high) = match count {
+            0 => {
+                ffi::lua_pushnumber(state, fraction);
+                return 1;
+            }
+            1 => (1.0, f64::from(low_bits(state, 1))),
+            2 => (f64::from(low_bits(state, 1)), f64::from(low_bits(state, 2))),
+            _ => return ffi::luaL_error(state, c"wrong number of arguments".as_ptr()),
+        };
+        if low > high {
+            return ffi::luaL_argerror(state, count, EMPTY.as_ptr());
+        }
+        ffi::lua_pushnumber(state, low + (fraction * (high - low + 1.0)).floor());
+    }
+    1
+}
+
+/// `math.randomseed (x)`
+unsafe extern "C-unwind" fn randomseed(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua calls this with a valid state. Nothing here needs dropping.
+    let seed = unsafe { low_bits(state, 1) }.cast_unsigned();
+    // As `srand48`.
+    lua_calls::of_running_script(|calls| *calls.random_state() = u64::from(seed) << 16 | 0x330E);
+    0
+}
+
+/// The low 32 bits of an argument, as in Redis. Seeds are often times in milliseconds, which need more bits.
+///
+/// # Safety
+/// Called by a function that Lua has called. An error skips the callers' destructors.
+unsafe fn low_bits(state: *mut lua_State, index: c_int) -> i32 {
+    // SAFETY: as the caller promises.
+    values::truncated(unsafe { ffi::luaL_checknumber(state, index) }) as i32
+}
