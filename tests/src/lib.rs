@@ -10,6 +10,8 @@ pub mod long_run;
 pub mod ports;
 /// A client that speaks raw RESP to a node's data port.
 pub mod client;
+/// The licence texts and the SBOM that packages carry.
+pub mod notices;
 /// The servers that holdfast is compared with.
 pub mod peers;
 /// One node as a real process.

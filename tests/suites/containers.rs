@@ -11,6 +11,8 @@ use holdfast_tests::cluster::{PATIENCE, text_of, wait_for};
 use holdfast_tests::skip::skip_test;
 use holdfast_tests::{peers, ports, web};
 use serde_json::{Value, json};
+use holdfast_tests::{notices, peers, ports, web};
+use serde_json::Value;
 
 const IMAGE: &str = concat!("localhost/holdfast:", env!("CARGO_PKG_VERSION"));
 const PASSWORD: &str = r#"a 'pass"word \n for tests\"#;
@@ -297,6 +299,16 @@ fn all_containers_are_replaced_at_once_and_serve_their_data_at_new_addresses() {
         return skip_test(why);
     }
     let podman = Podman::with_image(Path::new(env!("CARGO_TARGET_TMPDIR")).join("containers"));
+    let (unstarted, copy) =
+        (podman.run(&["podman", "create", "--network=none", IMAGE]), podman.folder.join("doc"));
+    podman.run(&[
+        "podman",
+        "cp",
+        &format!("{unstarted}:/usr/share/doc/holdfast"),
+        &copy.display().to_string(),
+    ]);
+    podman.run(&["podman", "rm", "--volumes", &unstarted]);
+    notices::assert_complete(&copy);
     chart(&podman, &helm, "--is-upgrade=false", "replicas=2");
     compose(&podman);
     podman.remove_all();

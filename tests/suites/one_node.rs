@@ -13,6 +13,7 @@ mod info;
 mod key_events;
 mod own_words;
 mod pubsub;
+mod release;
 mod replicaof;
 mod script_answers;
 mod scripting;

@@ -116,6 +116,7 @@ fn from_the_package_to_tls_users_and_alarms_and_the_data_outlast_the_package() {
     });
     println!("from apt install to alarms: {:?}", stopwatch.elapsed());
 
+    holdfast_tests::notices::assert_complete(&testbed.machines[0].root().join("usr/share/doc/holdfast"));
     let manuals = "test -s /usr/share/man/man1/holdfast-cluster-create.1.gz && grep -q accept-loss /usr/share/bash-completion/completions/holdfast";
     testbed.on(A, manuals).expect("there are manual pages and completions");
     testbed
