@@ -202,6 +202,10 @@ impl Connection {
                 // The worker's other clients go first, and the reply gate writes the log and sends the
                 // replies.
                 StopReason::EndOfTurn => tokio::task::yield_now().await,
+                StopReason::OwnMessage => {
+                    self.wait_until_published().await?;
+                    self.take_in_mail().await?;
+                }
                 StopReason::OutputIsFull => {
                     self.check_output_limit()?;
                     let max = output_max(&self.session, &self.worker.node.config.snapshot());
@@ -381,6 +385,8 @@ enum StopReason {
     EndOfTurn,
     /// No more is run until some output was sent.
     OutputIsFull,
+    /// The client gets a message that its last request has published. That comes before the next reply.
+    OwnMessage,
     /// The reply to the last request comes later.
     Later(LaterReply),
     /// The next request, of this length in bytes, is blocked until there is something to take. It counts as

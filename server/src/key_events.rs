@@ -40,6 +40,8 @@ struct State {
     sorted_set_event: &'static str,
     /// The present command sets fields of a hash, and they expire when they did before.
     keeps_expiry: bool,
+    /// The present command has written fields of a hash.
+    has_set_fields: bool,
     /// Whether the command is XGROUP SETID.
     sets_group_id: bool,
     /// The present command is an INCREX with BYFLOAT.
@@ -100,6 +102,7 @@ impl KeyEventListener for Recorder {
         let mut state = self.state.borrow_mut();
         state.command = request.first().and_then(|name| CommandId::lookup(name));
         state.earlier = state.events.len();
+        state.has_set_fields = false;
         state.sets_group_id =
             state.command == Some(CommandId::Xgroup) && request.get(1).is_some_and(|word| is(word, "SETID"));
         state.sorted_set_event = state.command.map_or("zadd", |id| sorted_set_event(id, request));
@@ -172,6 +175,7 @@ impl Recorder {
             _ if is_new => self.note(state, 'n', "new", database, key),
             _ => {}
         }
+        state.has_set_fields |= matches!(mutation, Mutation::HashSet { .. });
         let (class, event) = match mutation {
             Mutation::SetString { .. } | Mutation::SpliceString { .. }
                 if matches!(command, Some(CommandId::Pfcount | CommandId::Pfdebug)) =>
@@ -220,7 +224,14 @@ impl Recorder {
             Mutation::FieldsExpireAt { .. } if state.keeps_expiry => return,
             Mutation::FieldsExpireAt { at_ms: 0, .. } => ('h', "hpersist"),
             Mutation::FieldsExpireAt { .. } => ('h', "hexpire"),
-            Mutation::FieldsExpired { .. } => ('h', "hexpired"),
+            Mutation::FieldsExpired { .. } => {
+                // HSETEX with a time in the past. Valkey tells that the fields got a time, and then that it
+                // is over.
+                if command == Some(CommandId::Hsetex) && state.has_set_fields {
+                    self.note(state, 'h', "hexpire", database, key);
+                }
+                ('h', "hexpired")
+            }
             Mutation::ListPush { .. } if command == Some(CommandId::Sort) => ('l', "sortstore"),
             Mutation::ListPush { end: ListEnd::Left, .. } => ('l', "lpush"),
             Mutation::ListPush { end: ListEnd::Right, .. } => ('l', "rpush"),

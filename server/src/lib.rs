@@ -163,5 +163,6 @@ pub mod simulation;
 
 pub use start::main;
 
-/// The Redis version that clients are told. Commands and replies are those of this version.
-pub const REDIS_VERSION: &str = "7.2.4";
+/// The Redis version that clients are told, unless `announced-version` names another. Commands and replies
+/// are at least those of this version. redis-py and Jedis refuse their caches below 7.4.
+pub const REDIS_VERSION: &str = "7.4.0";

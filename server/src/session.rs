@@ -21,6 +21,7 @@ use crate::clients::{ClientInfo, memory_of_name};
 use crate::command_table::errors::CommandResult;
 use crate::command_table::{CommandError, CommandId};
 use crate::followers::Wishes;
+use crate::glob;
 use crate::key_event_queue::Publication;
 use crate::pubsub::{Channels, SubscriptionKind};
 use crate::resp::{Arguments, Protocol, ReplyWriter};
@@ -129,6 +130,15 @@ impl Subscriptions {
         let existed = self.names[kind as usize].remove(name);
         self.bytes -= if existed { memory_of_name(name) } else { 0 };
         existed
+    }
+
+    /// Whether a message to this channel reaches the client.
+    pub fn hears(&self, channel: &[u8], is_sharded: bool) -> bool {
+        if is_sharded {
+            return self.of(SubscriptionKind::ShardChannel).contains(channel);
+        }
+        self.of(SubscriptionKind::Channel).contains(channel)
+            || self.of(SubscriptionKind::Pattern).iter().any(|pattern| glob::matches(pattern, channel))
     }
 
     /// The number of all subscriptions.

@@ -63,6 +63,20 @@ fn redis_cli_follows_redirections_through_a_whole_script() {
 }
 
 #[test]
+fn cluster_links_has_the_two_links_of_each_node_side_by_side() {
+    let cluster = CLUSTER.lend();
+    for node in &cluster.nodes {
+        let links = node.client().call(&["CLUSTER", "LINKS"]).array();
+        let place = |link: holdfast_tests::client::Reply| {
+            let fields = link.array();
+            (fields[3].text(), fields[1].text() == "from")
+        };
+        let places: Vec<(String, bool)> = links.into_iter().map(place).collect();
+        assert!(places.len() > 2 && places.is_sorted(), "{places:?}");
+    }
+}
+
+#[test]
 fn a_python_program_with_redis_py_works() {
     let python = match python(TARGET) {
         Ok(python) => python,

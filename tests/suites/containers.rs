@@ -9,10 +9,8 @@ use std::time::Instant;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{PATIENCE, text_of, wait_for};
 use holdfast_tests::skip::skip_test;
-use holdfast_tests::{peers, ports, web};
-use serde_json::{Value, json};
 use holdfast_tests::{notices, peers, ports, web};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const IMAGE: &str = concat!("localhost/holdfast:", env!("CARGO_PKG_VERSION"));
 const PASSWORD: &str = r#"a 'pass"word \n for tests\"#;

@@ -18,6 +18,7 @@ mod replicaof;
 mod script_answers;
 mod scripting;
 mod secrets;
+mod small_replies;
 mod standalone;
 mod streams;
 mod tracking;

@@ -23,9 +23,8 @@ pub fn save(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 
 /// BGSAVE [SCHEDULE]: writes a checkpoint in the background.
 pub fn bgsave(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    if let [_, option, ..] = context.call.arguments
-        && !option.eq_ignore_ascii_case(b"schedule")
-    {
+    let options = &context.call.arguments[1..];
+    if options.len() > 1 || !options.iter().all(|option| is(option, "SCHEDULE")) {
         return Err(CommandError::Syntax);
     }
     if context.node.store.checkpoint_stats().running {

@@ -116,7 +116,7 @@ pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     reply.bulk(b"server");
     reply.bulk(b"redis");
     reply.bulk(b"version");
-    reply.bulk(crate::REDIS_VERSION.as_bytes());
+    reply.bulk(node.config.snapshot().announced_version.as_bytes());
     reply.bulk(b"proto");
     reply.integer(if protocol == Protocol::Resp3 { 3 } else { 2 });
     reply.bulk(b"id");

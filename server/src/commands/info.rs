@@ -109,7 +109,7 @@ fn server(node: &Node, text: &mut String) {
     let uptime = platform::wall_clock_ms().saturating_sub(node.started_at_ms) / 1000;
     let config = node.config.snapshot();
     fields!(text,
-        "redis_version": crate::REDIS_VERSION,
+        "redis_version": config.announced_version,
         "redis_git_sha1": "00000000",
         "redis_git_dirty": 0,
         "redis_build_id": 0,

@@ -44,7 +44,7 @@ pub fn sunsubscribe(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next
 /// MONITOR
 pub fn monitor(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     if context.in_transaction {
-        return Err(CommandError::NotInTransaction);
+        return Err(CommandError::Text("ERR MONITOR isn't allowed for DENY BLOCKING client".into()));
     }
     context.node.monitors.add(&context.session.info);
     context.session.info.is_monitor.store(true, Ordering::Relaxed);

@@ -289,6 +289,7 @@ pub static DIRECTIVES: &[Directive] = &[
     text("proc-title-template", "{title} {listen-addr} {server-mode}")
         .not_needed("the command line says what runs"),
     text("locale-collate", "").not_needed("texts are ordered by their bytes"),
+    row("announced-version", ValueKind::Version, crate::REDIS_VERSION).fixed(),
     flag("extended-redis-compatibility", "no").not_needed("holdfast always answers as Redis does"),
     text("availability-zone", "").not_needed("clients are not told a zone; cluster-zone spreads the voters"),
     flag("import-mode", "no").unsupported("a master always expires and evicts keys"),

@@ -26,6 +26,10 @@ const OWN: &str = "holdfast's own.";
 /// What differs from Redis, by directive.
 const NOTES: &[(&str, &str)] = &[
     ("bind", "With a secret the bus listens on the same addresses, without one on 127.0.0.1 and ::1."),
+    (
+        "announced-version",
+        "holdfast's own. For clients that choose features by the version. It changes no command.",
+    ),
     ("port", "0 with a `tls-port`: none. Otherwise Redis: 0 means no port."),
     (
         "tls-port",
@@ -306,6 +310,7 @@ fn allowed(kind: ValueKind) -> String {
         ValueKind::Bool => "`yes`, `no`".to_owned(),
         ValueKind::Integer { min, max: MANY.. } => format!("{min} and up"),
         ValueKind::Integer { min, max } => format!("{min} to {max}"),
+        ValueKind::Version => "such as `8.0.0`".to_owned(),
         ValueKind::PortOrDistance => "0 to 65535, or `+100`".to_owned(),
         ValueKind::Memory { min: 0, .. } | ValueKind::MemoryOrPercent => "a size".to_owned(),
         ValueKind::Memory { min, max } if max >= i64::MAX as u64 => format!("`{}` and up", size(min)),

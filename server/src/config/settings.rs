@@ -321,6 +321,8 @@ settings! {
     bind: Vec<String> = "bind",
     /// Without a password, only this machine's clients are served.
     protected_mode: bool = "protected-mode",
+    /// The version of Redis that HELLO, INFO and scripts report.
+    announced_version: String = "announced-version",
     /// Port for clients; 0 for any free one.
     port: u16 = "port",
     /// Port for clients that speak TLS; 0 for none.

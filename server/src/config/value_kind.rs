@@ -43,6 +43,8 @@ pub enum ValueKind {
     Host,
     /// Hosts, each with a port or without.
     Hosts,
+    /// Three numbers below 256, such as `7.4.0`.
+    Version,
     /// Any text.
     Text,
     /// Words, at least one of them (which may be empty).
@@ -53,6 +55,11 @@ pub enum ValueKind {
     SavePoints,
     /// Limits by class of client. A further line changes only the classes that it names.
     OutputLimits,
+}
+
+fn is_version(word: &str) -> bool {
+    let is_number = |part: &str| !part.starts_with('+') && part.parse::<u8>().is_ok();
+    word.split('.').count() == 3 && word.split('.').all(is_number)
 }
 
 impl ValueKind {
@@ -118,6 +125,9 @@ impl ValueKind {
             }
             Self::ArchiveUrl if !word.is_empty() => {
                 Location::parse(word).map(|_| word.clone()).map_err(str::to_owned)
+            }
+            Self::Version if !is_version(word) => {
+                Err("argument must be three numbers below 256, such as 7.4.0".to_owned())
             }
             Self::Host if !is_host(word) => {
                 Err("Hostnames may only contain alphanumeric characters, hyphens or dots".to_owned())

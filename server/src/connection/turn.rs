@@ -34,6 +34,9 @@ impl Connection {
         let mut consumed = 0;
         let mut batch = Batch::default();
         let reason = loop {
+            if output.awaits_own_message {
+                break StopReason::OwnMessage;
+            }
             if output.pending() > output_max || output.unpublished_bytes > OUTPUT_PAUSE_BYTES {
                 break StopReason::OutputIsFull;
             }

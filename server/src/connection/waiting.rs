@@ -51,13 +51,28 @@ impl Connection {
     /// When the client has disconnected, or when it sends no more and takes no output for
     /// [`LAST_OUTPUT_PATIENCE_MS`].
     pub(super) async fn drain_below(&mut self, limit: usize) -> io::Result<()> {
-        self.check_connected()?;
-        self.outlet.output.borrow_mut().wake_when_sent = true;
         let is_full = |output: &Output| {
             let is_unpublished = limit > 0 && output.unpublished_bytes > OUTPUT_PAUSE_BYTES / 2;
             output.pending() > limit || output.is_blocked || is_unpublished
         };
-        while is_full(&self.outlet.output.borrow()) {
+        self.wait_while(is_full).await
+    }
+
+    /// Waits until subscribers have got everything that the client has published. That takes as long as the
+    /// replies before it wait for the log.
+    ///
+    /// # Errors
+    /// As [`Self::drain_below`].
+    pub(super) async fn wait_until_published(&mut self) -> io::Result<()> {
+        self.wait_while(|output| output.unpublished_bytes > 0).await?;
+        self.outlet.output.borrow_mut().awaits_own_message = false;
+        Ok(())
+    }
+
+    async fn wait_while(&mut self, must_wait: impl Fn(&Output) -> bool) -> io::Result<()> {
+        self.check_connected()?;
+        self.outlet.output.borrow_mut().wake_when_sent = true;
+        while must_wait(&self.outlet.output.borrow()) {
             let is_last = self.input_is_over;
             tokio::select! {
                 biased;

@@ -38,6 +38,8 @@ pub struct Output {
     /// Messages that the client has published since its output was last submitted, each with the LSN that
     /// must be safe before others may get it.
     pub published: Vec<(Lsn, Publication)>,
+    /// The client is subscribed to something that its last request has published.
+    pub awaits_own_message: bool,
     /// Memory of the published messages that others may not get yet, bytes.
     pub unpublished_bytes: usize,
 }

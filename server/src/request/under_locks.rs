@@ -216,6 +216,10 @@ fn hand_over_messages(node: &Node, session: &mut Session, output: &mut Output, l
     session.shown_lsn = session.shown_lsn.min(node.store.log().end().lsn.max(lsn));
     let shown_lsn = session.shown_lsn;
     session.info.unheard_messages.fetch_add(session.published.len(), Relaxed);
+    output.awaits_own_message |= session
+        .published
+        .iter()
+        .any(|own| session.subscriptions.hears(&own.published.channel, own.published.is_sharded));
     output.published.extend(session.published.drain(..).map(|published| (shown_lsn, published)));
 }
 

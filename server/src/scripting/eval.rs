@@ -71,11 +71,11 @@ pub fn run(
         loaded = known.1;
         (known.0, &*loaded)
     } else {
-        (vm::with(|vm| Ok(vm.name_of(&node.scripts, name)))?, name)
+        (vm::with(node, |vm| Ok(vm.name_of(&node.scripts, name)))?, name)
     };
     let (flags, _) = ScriptFlags::of_script(text)?;
     run_limited(node, session, context, flags, read_only, None, |calls| {
-        vm::with(|vm| vm.run(&sha, text, operands, calls))
+        vm::with(node, |vm| vm.run(&sha, text, operands, calls))
     })
 }
 
@@ -86,7 +86,7 @@ pub fn run(
 fn load(node: &Node, text: &[u8]) -> CommandResult<Sha> {
     let sha = Sha::of(text);
     ScriptFlags::of_script(text)?;
-    vm::with(|vm| vm.compile(&sha, text).map(drop))?;
+    vm::with(node, |vm| vm.compile(&sha, text).map(drop))?;
     node.scripts.keep_loaded(sha, text);
     Ok(sha)
 }

@@ -39,7 +39,7 @@ pub fn prepare(node: &Node, request: Arguments<'_>) {
     if let Some((function, library)) = name.and_then(|name| loaded.function(name)) {
         let running = node.scripts.begin(LOAD_MS_MAX, CodeKind::Library);
         // If the library has a fault, the call itself reports it.
-        let _ = vm::with(|vm| vm.function(&function.name, library, &running).map(drop));
+        let _ = vm::with(node, |vm| vm.function(&function.name, library, &running).map(drop));
     }
 }
 
@@ -80,7 +80,7 @@ const LOAD_MS_MAX: u64 = 500;
 /// Runs a library's text and finds out which functions it registers.
 fn read(node: &Node, code: Arc<[u8]>, slot: SlotId) -> CommandResult<Library> {
     let running = node.scripts.begin(LOAD_MS_MAX, CodeKind::Library);
-    let registered = vm::with(|vm| vm.load(&code, &running))?;
+    let registered = vm::with(node, |vm| vm.load(&code, &running))?;
     let functions = registered.into_iter().map(|one| FunctionInfo {
         name: one.name,
         description: one.description,
@@ -112,7 +112,7 @@ pub fn call(
     let operands = request[3..].split_at_checked(count);
     let operands = operands.ok_or(text("ERR Number of keys can't be greater than number of args"))?;
     run_limited(node, session, context, Some(function.flags), read_only, Some(request), |calls| {
-        vm::with(|vm| vm.run_function(&function.name, library, operands, calls))
+        vm::with(node, |vm| vm.run_function(&function.name, library, operands, calls))
     })
 }
 
@@ -144,18 +144,12 @@ fn try_to_manage(node: &Arc<Node>, context: &mut DataContext<'_, '_>) -> Result<
     let loaded = node.libraries.now();
     show(node, data, &loaded);
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
-        (b"load", options @ [.., code]) => {
-            let replaces = match options {
-                [_] => false,
-                [option, _] if is(option, "REPLACE") => true,
-                [option, ..] => {
-                    let option = String::from_utf8_lossy(option);
-                    return Err(
-                        CommandError::Text(format!("ERR Unknown option given: {option}").into()).into()
-                    );
-                }
-                [] => return Err(text("ERR Function code is missing").into()),
-            };
+        (b"load", [options @ .., code]) => {
+            if let Some(option) = options.iter().find(|option| !is(option, "REPLACE")) {
+                let option = String::from_utf8_lossy(option);
+                return Err(CommandError::Text(format!("ERR Unknown option given: {option}").into()).into());
+            }
+            let replaces = !options.is_empty();
             let name = library_name(code)?;
             let mut libraries = Changes::new(&loaded);
             libraries.add(node, &name, code, replaces)?;

@@ -20,6 +20,7 @@ use super::{coroutines, interrupt, lua_libraries, numbers, random, values};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::CommandResult;
 use crate::function_libraries::{Library, ScriptFlags, is_valid_name, without_shebang};
+use crate::node::Node;
 use crate::resp::Protocol;
 use crate::scripts::{LuaMemory, RunningScript, Scripts, Sha};
 
@@ -41,11 +42,13 @@ thread_local! {
 ///
 /// # Errors
 /// When there is no memory for a Lua state, and when `work` fails.
-pub fn with<R>(work: impl FnOnce(&mut Vm) -> CommandResult<R>) -> CommandResult<R> {
+pub fn with<R>(node: &Node, work: impl FnOnce(&mut Vm) -> CommandResult<R>) -> CommandResult<R> {
     VM.with_borrow_mut(|slot| {
         let vm = match slot {
             Some(vm) => vm,
-            None => slot.insert(Vm::new().map_err(|error| own_text(&error))?),
+            None => slot.insert(
+                Vm::new(&node.config.snapshot().announced_version).map_err(|error| own_text(&error))?,
+            ),
         };
         let result = work(vm);
         if vm.is_spent() {
@@ -78,7 +81,7 @@ struct Evaluated {
 }
 
 impl Vm {
-    fn new() -> mlua::Result<Self> {
+    fn new(version: &str) -> mlua::Result<Self> {
         let libraries = StdLib::STRING | StdLib::TABLE | StdLib::MATH | StdLib::OS;
         let lua = Lua::new_with(
             libraries,
@@ -87,7 +90,7 @@ impl Vm {
             LuaOptions::new().catch_rust_panics(false),
         )?;
         let json_settings = Rc::default();
-        let host = host(&lua, &json_settings)?;
+        let host = host(&lua, &json_settings, version)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("@holdfast");
         let (run, run_function, load_library) = prelude.call(host)?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
@@ -352,11 +355,11 @@ impl Registered {
 }
 
 /// The table `host` for `prelude.lua`, with everything that the prelude needs from Rust.
-fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>) -> mlua::Result<Table> {
+fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>, version: &str) -> mlua::Result<Table> {
     let host = lua.create_table()?;
     let refuse = |text: &str| Error::external(Refused(text.to_owned()));
-    host.raw_set("version", crate::REDIS_VERSION)?;
-    host.raw_set("version_number", version_number())?;
+    host.raw_set("version", version)?;
+    host.raw_set("version_number", version_number(version))?;
     // Every error that a `pcall` of the script has caught passes through here. When the script must end, this
     // raises an error again, so that no `pcall` stops it.
     let caught = |lua: &Lua, error| end_check::check().and_then(|()| error_for_script(lua, error, false));
@@ -465,9 +468,6 @@ fn log_line(lua: &Lua, words: MultiValue) -> mlua::Result<String> {
 }
 
 /// The version in the form of `redis.REDIS_VERSION_NUM`: 0x00MMmmpp.
-fn version_number() -> u32 {
-    crate::REDIS_VERSION
-        .split('.')
-        .filter_map(|part| part.parse::<u32>().ok())
-        .fold(0, |sum, part| sum << 8 | part)
+fn version_number(version: &str) -> u32 {
+    version.split('.').filter_map(|part| part.parse::<u32>().ok()).fold(0, |sum, part| sum << 8 | part)
 }

@@ -130,10 +130,15 @@ impl Watchers {
 
     /// The key has changed: sets the flags of its watchers and reports it for its blocked clients.
     pub fn touch(&mut self, key: &[u8]) {
+        self.set_flags(key);
+        self.touch_for_blocked(key);
+    }
+
+    /// Sets the flags of the key's watchers, so that their EXEC does nothing.
+    pub fn set_flags(&self, key: &[u8]) {
         for flag in self.keys.get(key).into_iter().flatten() {
             flag.store(true, Ordering::Release);
         }
-        self.touch_for_blocked(key);
     }
 
     /// Reports the key for its blocked clients alone: its value is the same, but what a client may get of it

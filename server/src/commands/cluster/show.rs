@@ -283,7 +283,9 @@ pub fn keys_in_slot(
 
 /// CLUSTER LINKS
 pub fn links(handle: &holdfast_replication::Handle, reply: &mut ReplyWriter<'_>) {
-    let links = handle.links();
+    let mut links = handle.links();
+    // Clients expect the two links of a node side by side, the outgoing one first.
+    links.sort_by_key(|link| (link.node, !link.outgoing));
     reply.array(links.len());
     for link in links {
         reply.map(6);

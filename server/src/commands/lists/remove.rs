@@ -5,7 +5,7 @@ use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::{List, ValueRef};
 
 use super::end::end_of;
-use crate::command_table::arguments::{MUST_BE_POSITIVE, at_least, integer};
+use crate::command_table::arguments::{MUST_BE_POSITIVE, at_least, integer, within};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext, TypedValues};
 use crate::commands::indexes::range_from_head;
@@ -100,6 +100,9 @@ pub fn ltrim(context: &mut DataContext<'_, '_>) -> CommandResult {
             data.mutate(&Mutation::Delete { key, reason: DeleteReason::Command });
         } else if kept.len() < length {
             data.mutate(&Mutation::ListTrim { key, start: kept.start as u64, length: kept.len() as u64 });
+        } else {
+            // Nothing is logged, but in Redis this counts as a write for WATCH.
+            data.disturb_watchers(arguments[1]);
         }
     }
     reply.ok();
@@ -110,7 +113,7 @@ pub fn ltrim(context: &mut DataContext<'_, '_>) -> CommandResult {
 pub fn lrem(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (key, wanted) = (arguments[1], arguments[3]);
-    let count = integer(arguments[2])?;
+    let count = within(arguments[2], -i64::MAX..=i64::MAX)?;
     let Some(list) = data.list(key)? else {
         reply.integer(0);
         return Ok(());

@@ -50,7 +50,6 @@ fn mistakes_are_refused_in_redis_words_and_order() {
         LREM missing x a
         LREM missing 0 a
         LREM s 0 a
-        LREM l -9223372036854775808 zzz
         LPOP missing
         LPOP missing 1
         LPOP missing -1

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::fill::Fill;
 use super::id::StreamId;
 use super::node::{Node, StreamEntry};
 use crate::deferred_free::free_later;
@@ -25,6 +26,7 @@ pub(crate) struct Entries {
     /// ID of the last entry; [`StreamId::MIN`] when there is none.
     last: StreamId,
     memory: usize,
+    fill: Fill,
 }
 
 fn memory_of(node: &Node) -> usize {
@@ -52,10 +54,11 @@ impl Entries {
     /// Appends an entry, whose ID must be greater than all others.
     pub(crate) fn add<P: AsRef<[u8]>>(&mut self, id: StreamId, pairs: &[(P, P)]) {
         debug_assert!(self.length == 0 || id > self.last, "IDs only grow");
-        let has_room = self.nodes.last_key_value().is_some_and(|(_, node)| node.has_room());
+        let has_room = self.nodes.last_key_value().is_some_and(|(base, _)| self.fill.has_room(*base, pairs));
         let expected = if has_room { self.last.next().unwrap_or(id) } else { id };
         if !has_room {
             self.shrink_last_node();
+            self.fill = Fill::new(id, pairs);
             let node = Node::for_fields(pairs);
             self.memory += memory_of(&node);
             self.nodes.insert(id, Arc::new(node));
@@ -63,7 +66,8 @@ impl Entries {
         let mut last = self.nodes.last_entry().expect("there is one now");
         self.memory -= memory_of(last.get());
         let node = Arc::make_mut(last.get_mut());
-        node.add(expected, id, pairs);
+        let has_own_names = node.add(expected, id, pairs);
+        self.fill.add(id, pairs, has_own_names);
         self.memory += memory_of(node);
         self.length += 1;
         self.last = id;

@@ -1,5 +1,6 @@
 //! A stream: entries ordered by ID, and consumer groups that read them.
 
+mod fill;
 mod entries;
 mod groups;
 mod id;

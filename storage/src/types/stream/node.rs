@@ -3,12 +3,10 @@
 //! only those that differ.
 //!
 //! ```text
-//! node  = number of fields | (name, value)…   entry…            each number in LEB128, each name after its length
-//! entry = length of the rest | id | value…                      the node's fields
-//!         length of the rest | 1 | number of fields | ms | seq | (name, value)…
-//! id    = 0: the expected one; ms + 1: so many milliseconds later, with seq 0
-//!         1 | 0 | ms | seq: any other
-//! ```
+//! node  = number of fields | (name, value)…   entry…            each number in LEB128, each name after its
+//! length entry = length of the rest | id | value…                      the node's fields         length of
+//! the rest | 1 | number of fields | ms | seq | (name, value)… id    = 0: the expected one; ms + 1: so many
+//! milliseconds later, with seq 0         1 | 0 | ms | seq: any other ```
 //!
 //! The expected ID is the next one after that of the entry before; for the first entry it is the node's own.
 //! `ms` counts from it. [`super::values`] has the form of a value.
@@ -17,7 +15,7 @@ use std::ops::Range;
 
 use super::id::StreamId;
 use super::values::{FieldValue, Stored, most_bytes, put_first, put_value};
-use crate::types::limits::{STREAM_NODE_MAX_BYTES, STREAM_NODE_MAX_ENTRIES};
+use crate::types::limits::STREAM_NODE_MAX_BYTES;
 use crate::types::packed::{put_length, take_length};
 
 /// Longest value of the first entry that the node keeps. Longer ones are seldom repeated, and would stay
@@ -198,16 +196,9 @@ impl Node {
         count == pairs.len() && pairs.iter().all(is_next)
     }
 
-    /// Whether the node takes another entry, by the same limits as in Redis.
-    pub(super) fn has_room(&self) -> bool {
-        let is_below = |value: usize, limit: usize| limit == 0 || value < limit;
-        is_below(self.bytes.len(), STREAM_NODE_MAX_BYTES.get())
-            && is_below(self.len(), STREAM_NODE_MAX_ENTRIES.get())
-    }
-
     /// Adds an entry at the end. `expected` is the ID after the last entry's; in an empty node it is the
-    /// node's ID.
-    pub(super) fn add<P: AsRef<[u8]>>(&mut self, expected: StreamId, id: StreamId, pairs: &[(P, P)]) {
+    /// node's ID. Returns whether the entry has other fields than the node.
+    pub(super) fn add<P: AsRef<[u8]>>(&mut self, expected: StreamId, id: StreamId, pairs: &[(P, P)]) -> bool {
         let has_own_names = !self.has_names_of(pairs);
         // How many bytes the values take is known only when they are written. So the length gets as many
         // bytes as the greatest possible one needs.
@@ -234,6 +225,7 @@ impl Node {
         let length = self.bytes.len() - start;
         fill_with_number(&mut self.bytes[length_at..start], length);
         self.count += 1;
+        has_own_names
     }
 
     /// Writes the values of an entry with the node's fields.
