@@ -201,3 +201,15 @@ fn a_handshake_that_does_not_end_is_closed_although_no_password_is_needed() {
     stranger.read_to_end(&mut Vec::new()).expect("the node closes it");
     assert!(plain.call(&["PING"]).is_pong());
 }
+
+#[test]
+fn clients_may_kill_each_other_while_their_sessions_have_unread_data() {
+    let tls_node = start_tls_node(&["--tls-auth-clients", "no"]);
+    let commands = format!("{}CLIENT KILL TYPE normal\r\n", "PING\r\n".repeat(3000)).repeat(20);
+    std::thread::scope(|scope| {
+        for _ in 0..6 {
+            scope.spawn(|| tls_node.redis_cli(&["--pipe"], &[], commands.as_bytes()));
+        }
+    });
+    assert_eq!(tls_node.reply_to(&["PING"]), "PONG");
+}

@@ -2,6 +2,7 @@
 //! about what clients see of a node; a few of their tests start more nodes.
 //! `cargo test -p holdfast-tests --test one_node streams::` runs one of them.
 
+mod advisories;
 mod audit_log;
 mod blocking;
 mod client_tls;

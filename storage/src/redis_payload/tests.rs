@@ -246,3 +246,18 @@ fn damage_with_a_valid_checksum_is_refused_or_gives_a_valid_value() {
         }
     }
 }
+
+#[test]
+fn a_pending_entry_of_two_consumers_is_refused() {
+    let id = "0000000000000001 0000000000000000";
+    let time = "0000000000000000";
+    // An empty stream whose last id is 1-0, with a group `g` that has this id pending.
+    let stream = |second: &str| {
+        let contents = format!(
+            "0f 00 00 0100 01 0167 0100 01 {id} {time} 01 02 0161 {time} 01 {id} 0162 {time} {second}"
+        );
+        read(&seal(bytes(&contents)))
+    };
+    assert!(stream("00").is_ok());
+    assert!(stream(&format!("01 {id}")).is_err());
+}
