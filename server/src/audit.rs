@@ -15,9 +15,14 @@ use crate::{command_log, secrets};
 
 /// Subcommands of DEBUG that change nothing. The command table has no rows for them.
 const DEBUG_VIEWS: [&str; 5] = ["DIGEST", "DIGEST-VALUE", "SLOT-DIGEST", "OBJECT", "HELP"];
-/// Of ACL and CONFIG so many bytes are logged, which is more than the rules of a user can have. So no grant
-/// can hide behind padding.
-const WHOLE_BYTES_MAX: usize = 160 << 10;
+/// Of ACL SETUSER so many bytes are logged, which is more than the rules of a user can have. So no grant can
+/// hide behind padding.
+const RULES_BYTES_MAX: usize = 160 << 10;
+/// The same for CONFIG SET: more words than all directives with their values, and so many bytes of each.
+const CONFIG_WORDS_MAX: usize = 1024;
+const CONFIG_WORD_BYTES_MAX: usize = 1024;
+/// So many characters are logged of a command that has failed, and of its error.
+const FAILED_CHARS_MAX: usize = 1024;
 /// Strangers must not fill the log: within this time so many refusals of one kind get a line each.
 const REFUSALS_PERIOD_MS: u64 = 60_000;
 const REFUSAL_LINES_MAX: u64 = 10;
@@ -51,7 +56,7 @@ impl AuditedCommand {
         let words = logged_words(spec, arguments);
         let this = Box::new(Self {
             client: client.address,
-            user: client.user.lock().to_string(),
+            user: client.user.lock().escape_debug().to_string(),
             name: String::from_utf8_lossy(&client.name.lock()).chars().take(128).collect(),
             command: words.iter().map(shown).collect::<Vec<_>>().join(" "),
             has_password: words.iter().any(|word| word == secrets::REDACTED),
@@ -76,8 +81,7 @@ impl AuditedCommand {
     /// The command was answered with this error.
     pub fn log_error(&self, error: &str) {
         let shown = if self.has_password { error.split(' ').next().unwrap_or_default() } else { error };
-        let shown: String = shown.chars().take(512).collect();
-        self.log("an administrative command was refused, or has failed", Some(&shown));
+        self.log("an administrative command was refused, or has failed", Some(shown));
     }
 
     /// The command was answered with this encoded reply.
@@ -89,7 +93,9 @@ impl AuditedCommand {
     }
 
     fn log(&self, message: &str, error: Option<&str>) {
+        let cut = |text: &str| text.chars().take(FAILED_CHARS_MAX).collect::<String>();
         let Self { client, user, name, command, .. } = self;
+        let (command, error) = (if error.is_some() { cut(command) } else { command.clone() }, error.map(cut));
         tracing::info!(target: AUDIT, %client, %user, name, command, error, "{message}");
     }
 }
@@ -109,23 +115,27 @@ fn logged_words(spec: &CommandSpec, arguments: Arguments<'_>) -> Vec<Vec<u8>> {
         // The rest may be keys.
         return command_log::shorten(&arguments[..arguments.len().min(2)]);
     }
-    if !spec.name.starts_with("acl|") && spec.name != "config|set" {
-        return command_log::shorten(arguments);
-    }
-    let mut bytes = 0;
-    let fits = |word: &&&[u8]| {
-        bytes += word.len() + 1;
-        bytes <= WHOLE_BYTES_MAX
+    let (words_max, word_bytes_max) = match spec.name {
+        "config|set" => (CONFIG_WORDS_MAX, CONFIG_WORD_BYTES_MAX),
+        "acl|setuser" => {
+            let mut bytes = 0;
+            let fits = |word: &&&[u8]| {
+                bytes += word.len() + 1;
+                bytes <= RULES_BYTES_MAX
+            };
+            (arguments.iter().take_while(fits).count(), RULES_BYTES_MAX)
+        }
+        _ => return command_log::shorten(arguments),
     };
-    let kept = &arguments[..arguments.iter().take_while(fits).count()];
+    let kept = &arguments[..arguments.len().min(words_max)];
     let hidden = secrets::password_positions(kept);
     let shown = |(index, word): (usize, &&[u8])| {
         let is_hidden = match (spec.name, index) {
-            ("acl|setuser", 2) => word.starts_with(b">"),
+            ("acl|setuser", 2) => word.contains(&b'>'),
             ("acl|setuser", 3..) => !User::is_rule_without_password(word),
             _ => hidden.binary_search(&index).is_ok(),
         };
-        if is_hidden { secrets::REDACTED.to_vec() } else { word.to_vec() }
+        if is_hidden { secrets::REDACTED.to_vec() } else { word[..word.len().min(word_bytes_max)].to_vec() }
     };
     let rest = (kept.len() < arguments.len())
         .then(|| format!("... ({} more arguments)", arguments.len() - kept.len()));

@@ -20,7 +20,7 @@ use tokio::io::AsyncReadExt;
 
 use crate::blocking::Answer;
 use crate::blocking::BlockedRequest;
-use crate::config::Config;
+use crate::config::{CertificateUser, Config};
 use crate::platform::sabotage::{self, Switch};
 use crate::platform::{self, ClientStream, OwnedReadHalf};
 use crate::reply_gate::{Outlet, Output};
@@ -66,7 +66,12 @@ pub async fn serve(worker: Rc<Worker>, stream: ClientStream, client: ConnectedCl
         biased;
         done = platform::handshake(&stream) => match done {
             Ok(certificate) => certificate,
-            Err(error) => return tracing::debug!(client = %info.address, %error, "a TLS handshake has failed"),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                let why = format!("the TLS handshake has failed: {error}");
+                return worker.node.refused_logins.add(info.address, "", &why, platform::monotonic_ms());
+            }
+            // Health checks only connect.
+            Err(_) => return,
         },
         () = killed => return,
     };
@@ -75,9 +80,9 @@ pub async fn serve(worker: Rc<Worker>, stream: ClientStream, client: ConnectedCl
     let outlet =
         Rc::new(Outlet { stream: output, info: info.clone(), output: RefCell::new(Output::default()) });
     let mut session = Session::new(info.clone(), worker.node.new_login());
-    if let Some(shown) = certificate {
-        let names = certificate::user_names(&shown, worker.node.config.snapshot().tls_auth_clients_user);
-        permission::log_in_by_certificate(&worker.node, &mut session, &names);
+    let kind = worker.node.config.snapshot().tls_auth_clients_user;
+    if let Some(shown) = certificate.filter(|_| kind != CertificateUser::Off) {
+        permission::log_in_by_certificate(&worker.node, &mut session, &certificate::user_names(&shown, kind));
     }
     let parser = RequestParser::default();
     let unread = Unread::default();

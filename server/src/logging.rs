@@ -18,27 +18,22 @@ use tracing_subscriber::{Registry, reload};
 use crate::config::{Config, LogFormat, LogLevel};
 use lines::Lines;
 
-/// The target of audit lines. A client cannot silence them: CONFIG SET never lowers their level below that of
-/// the start.
+/// The target of audit lines. They are written at every `loglevel`, because a client can change that.
 pub const AUDIT: &str = "audit";
 
-/// Changes the level, and has that of the start. There is one log per process.
-static RELOAD: OnceLock<(reload::Handle<Targets, Registry>, LogLevel)> = OnceLock::new();
+/// Changes the level. There is one log per process.
+static RELOAD: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
 /// openraft logs each message that it sends. These lines are left out, because holdfast logs the results
 /// itself.
-fn filter(level: LogLevel, at_start: LogLevel) -> Targets {
-    let own = |level| match level {
-        LogLevel::Debug => LevelFilter::DEBUG,
-        LogLevel::Verbose | LogLevel::Notice => LevelFilter::INFO,
-        LogLevel::Warning => LevelFilter::WARN,
-        LogLevel::Nothing => LevelFilter::OFF,
+fn filter(level: LogLevel) -> Targets {
+    let (own, raft) = match level {
+        LogLevel::Debug => (LevelFilter::DEBUG, LevelFilter::INFO),
+        LogLevel::Verbose | LogLevel::Notice => (LevelFilter::INFO, LevelFilter::OFF),
+        LogLevel::Warning => (LevelFilter::WARN, LevelFilter::OFF),
+        LogLevel::Nothing => (LevelFilter::OFF, LevelFilter::OFF),
     };
-    let raft = if level == LogLevel::Debug { LevelFilter::INFO } else { LevelFilter::OFF };
-    Targets::new()
-        .with_default(own(level))
-        .with_target("openraft", raft)
-        .with_target(AUDIT, own(level).max(own(at_start)))
+    Targets::new().with_default(own).with_target("openraft", raft).with_target(AUDIT, LevelFilter::INFO)
 }
 
 /// Begins to log as configured.
@@ -56,9 +51,9 @@ pub fn start(config: &Config) -> Result<(), String> {
     } else {
         Box::new(|| Box::new(std::io::stdout()))
     };
-    let (filter, handle) = reload::Layer::new(filter(config.loglevel, config.loglevel));
+    let (filter, handle) = reload::Layer::new(filter(config.loglevel));
     // A second log does not start, so the first one's handle is kept.
-    RELOAD.set((handle, config.loglevel)).ok();
+    RELOAD.set(handle).ok();
     let filtered = tracing_subscriber::registry().with(filter);
     let output = tracing_subscriber::fmt::layer()
         .with_target(false)
@@ -84,8 +79,8 @@ pub fn start(config: &Config) -> Result<(), String> {
 
 /// CONFIG SET loglevel: changes the level of the running log.
 pub fn set_level(level: LogLevel) {
-    let Some((handle, at_start)) = RELOAD.get() else { return };
-    if let Err(error) = handle.reload(filter(level, *at_start)) {
+    let Some(handle) = RELOAD.get() else { return };
+    if let Err(error) = handle.reload(filter(level)) {
         tracing::error!(%error, "the log level could not be changed");
     }
 }

@@ -165,9 +165,9 @@ pub fn log_in_by_certificate(node: &Node, session: &mut Session, names: &[String
     let (is_sure, table) = (node.is_sure_of_users(), node.users.table());
     if let Some(user) = names.iter().find_map(|name| table.get(name.as_bytes()).filter(|user| user.is_on())) {
         session.log_in(&table, user, (!is_sure).then_some(Proof::Certificate));
-    } else if let Some(name) = names.first() {
+    } else {
         node.stats.denied_certificates.add(1);
-        refuse_login(node, session, name.as_bytes(), "tls-cert", b"");
+        refuse_login(node, session, names.first().map_or(&[], String::as_bytes), "tls-cert", b"");
     }
 }
 

@@ -55,6 +55,15 @@ pub fn password_positions(arguments: Arguments<'_>) -> Vec<usize> {
         found
     } else if is(0, "config") && is(1, "set") {
         in_config_set(arguments)
+    } else if is(0, "acl") && is(1, "dryrun")
+        || is(0, "command") && (is(1, "getkeys") || is(1, "getkeysandflags"))
+    {
+        // These have a command as their arguments. One more level is not looked into, but hidden.
+        let start = arguments.len().min(if is(0, "acl") { 3 } else { 2 });
+        match is(start, "command") || is(start + 1, "dryrun") {
+            true => (start..arguments.len()).collect(),
+            false => password_positions(&arguments[start..]).iter().map(|index| start + index).collect(),
+        }
     } else {
         Vec::new()
     }
@@ -67,7 +76,9 @@ fn in_config_set(arguments: Arguments<'_>) -> Vec<usize> {
     for index in 2..arguments.len() {
         let word = text(index);
         let is_hidden = match index.is_multiple_of(2) {
-            true => find(&word).is_none() && (follows_secret || word.contains(['=', ' '])),
+            true => {
+                find(&word).is_none() && (follows_secret || is_secret(&word) || word.contains(['=', ' ']))
+            }
             false => find(&text(index - 1)).is_none() || is_secret(&text(index - 1)),
         };
         if is_hidden || has_credentials(&word) {
@@ -157,6 +168,8 @@ mod tests {
         let found = |text: &str| password_positions(&text.split(' ').map(str::as_bytes).collect::<Vec<_>>());
         assert_eq!(found("migrate h 1 key 0 5 COPY AUTH secret"), [8]);
         assert_eq!(found("MIGRATE h 1  0 5 auth2 user secret KEYS auth key"), [7, 8]);
+        assert_eq!(found("COMMAND GETKEYS MIGRATE h 1 key 0 5 AUTH secret"), [9]);
+        assert_eq!(found("ACL DRYRUN app AUTH secret"), [4]);
         assert!(found("MIGRATE h 1 auth 0 5 AUTH").is_empty());
     }
 
@@ -165,7 +178,7 @@ mod tests {
         let found = |text: &str| password_positions(&text.split(' ').map(str::as_bytes).collect::<Vec<_>>());
         assert_eq!(found("config set archive s3://id:pw@bucket hz 5"), [3]);
         assert_eq!(found("config set archive https://host/x?token=pw"), [3]);
-        assert_eq!(found("config set cluster_secret pw"), [3]);
+        assert_eq!(found("config set cluster_secret pw"), [2, 3]);
         assert_eq!(found("config set hz requirepass pw"), [4]);
         assert_eq!(found("config set requirepass two words"), [3, 4]);
         assert_eq!(found("config set requirepass=pw x"), [2, 3]);

@@ -15,7 +15,7 @@ fn logged(node: &Node, client: &mut Client, command: &str) -> String {
 #[test]
 fn granted_rights_and_outcomes_are_logged_and_passwords_are_not() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let node = Node::started(BINARY, directory.path(), &[]);
+    let node = Node::started(BINARY, directory.path(), &["--loglevel", "nothing"]);
     let mut admin = node.client();
     let padding = "on ".repeat(100);
     let (has_run, has_failed) = ("has run", "was refused, or has failed");
@@ -27,14 +27,20 @@ fn granted_rights_and_outcomes_are_logged_and_passwords_are_not() {
         ("CONFIG SET maxmemory nonsense", has_failed, "must be a memory value"),
         ("CONFIG SET archive s3://id:hunter2@bucket", has_failed, "archive (redacted)"),
         ("CONFIG SET maxmemory requirepass hunter2 x", has_failed, "requirepass (redacted)"),
-        ("CONFIG SET loglevel nothing", has_run, "loglevel nothing"),
+        (
+            &format!("CONFIG SET locale-collate {} protected-mode no", "x".repeat(200_000)),
+            has_run,
+            "protected-mode no",
+        ),
+        (&format!("CONFIG SET{}", " hz 1".repeat(100_000)), has_failed, "duplicate"),
+        ("SWAPDB 0 1", has_run, "SWAPDB"),
         ("FLUSHALL", has_run, "user=default"),
         ("ACL LOG RESET", has_run, "ACL LOG RESET"),
         ("MONITOR", has_run, "MONITOR"),
     ] {
         let lines = logged(&node, &mut admin, command);
         let last = lines.lines().rfind(|line| line.contains("an administrative command")).unwrap_or_default();
-        assert!(last.contains(outcome) && last.contains(shown), "{command}: {lines}");
+        assert!(last.contains(outcome) && last.contains(shown) && last.len() < 2000, "{command}: {lines}");
     }
     assert!(!node.log().contains("hunter2"), "{}", node.log());
 }

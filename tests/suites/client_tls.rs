@@ -185,6 +185,12 @@ fn a_certificate_logs_its_client_in_as_the_user_that_it_names() {
         assert!(admin.call(&["ACL", "SETUSER", name, "on", "+acl|whoami"]).is_ok());
         assert_eq!(whoami("client"), name);
         assert!(whoami("node").starts_with("NOAUTH"));
+        whoami("stranger");
+        holdfast_tests::cluster::wait_for(
+            "the refusal in the log",
+            holdfast_tests::cluster::PATIENCE,
+            || Some(tls_node.node.log()).filter(|log| !log.contains("the TLS handshake has failed")),
+        );
         assert!(admin.call(&["ACL", "SETUSER", name, "off"]).is_ok());
         assert!(whoami("client").starts_with("NOAUTH"));
         assert!(admin.call(&["INFO", "stats"]).text().contains("acl_access_denied_tls_cert:2"));

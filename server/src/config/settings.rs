@@ -192,7 +192,7 @@ choice! {
         Notice "notice",
         /// What an operator must know.
         Warning "warning",
-        /// No line at all.
+        /// Only the audit lines.
         Nothing "nothing",
     }
 }
