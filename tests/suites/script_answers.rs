@@ -9,6 +9,10 @@ const BINARY: &str = env!("CARGO_BIN_EXE_holdfast-under-test");
 /// Scripts without keys. The key `s` holds a string, `l` a list.
 const SCRIPTS: &[&str] = &[
     "return 1.9",
+    "return select(3, xpcall(function() return nil, 'why', nil end, tostring))",
+    "return select('#', xpcall(error, function() return 1, 2 end))",
+    "return tostring((xpcall(error, error)))",
+    "return cjson.encode({[1700000000000] = 'u'})",
     "return -3",
     "return 'text'",
     "return true",

@@ -202,7 +202,7 @@ fn no_script_stops_the_node() {
         "return string.gsub(string.rep('a', 1e6), '(b?)', string.rep('%1', 1e6))",
         &format!("{LONG_TABLE} while true do table.insert(t, 1, 1) end"),
         &format!("{LONG_TABLE} while true do table.remove(t, 1) end"),
-        "cjson.encode_sparse_array(false, 0) while true do pcall(cjson.encode, {[2^53] = 1}) end",
+        "cjson.encode_sparse_array(false, 0) while true do pcall(cjson.encode, {[2^31 - 1] = 1}) end",
         "loadstring('local function f() return f() end f()')()",
         "coroutine.wrap(function() while true do end end)()",
         "while true do coroutine.resume(coroutine.create(function() while true do end end)) end",
@@ -220,6 +220,8 @@ fn no_script_stops_the_node() {
         "local s = string.rep('a', 5e7) local t = {} for i = 1, 1e5 do t[i] = s end table.sort(t)",
         "local s = string.rep('0', 5e7) local t = {} for i = 1, 1e5 do t[i] = s end table.sort(t, string.byte)",
         "local s = string.rep('0', 5e7) local t = {} for i = 1, 1e5 do t[i] = s end table.foreachi(t, string.byte)",
+        "local t = {} for i = 1, 1e6 do t[i] = 1 end return string.gsub(('a'):rep(1e6), '.', setmetatable(t, {__index = table.maxn}))",
+        "local t, l = {}, {} for i = 1, 1e6 do t[i] = 1 end for i = 1, 9000 do l[i] = t end setmetatable(t, {__lt = table.maxn}) table.sort(l)",
         "local t = {} for i = 1, 1e6 do t[i] = i end
          table.sort(t, string.gmatch(string.rep(string.rep('b', 40) .. 'xc', 1e6), 'b*b*c'))",
         // Lua's sort needs as many steps as the square of the length for this order: whatever it takes as the

@@ -38,7 +38,7 @@ pub fn check_scripts(lua: &Lua) -> mlua::Result<()> {
     // Coroutines inherit only a global hook.
     lua.set_global_hook(HookTriggers::new().every_nth_instruction(INSTRUCTIONS), |_, _| {
         // After an interruption the checks would go on with each instruction.
-        check_every(INSTRUCTIONS);
+        set_checks(ffi::LUA_MASKCOUNT, INSTRUCTIONS);
         end_check::check().map(|()| VmState::Continue)
     })
 }
@@ -77,18 +77,19 @@ pub unsafe fn run_coroutine(coroutine: *mut lua_State, resume: impl FnOnce() -> 
 /// What a thread does that is interrupted. It allocates nothing, takes no lock, and calls nothing of Lua's
 /// but what Lua allows here.
 extern "C" fn on_interrupt(_: c_int) {
-    check_every(1);
+    // Calls too: no instruction runs while a loop in C, such as `gsub`, calls a metamethod that is in C.
+    set_checks(ffi::LUA_MASKCOUNT | ffi::LUA_MASKCALL, 1);
 }
 
-/// Has the running Lua state check each time after this many instructions, and forget how many it has
-/// counted.
-fn check_every(instructions: u32) {
+/// Has the running Lua state check at the events of `mask`, with this many instructions between two counts.
+/// It forgets how many it has counted.
+fn set_checks(mask: c_int, instructions: u32) {
     let state = STATE.with(|running| running.load(Ordering::Relaxed));
     if !state.is_null() {
         // SAFETY: the state runs on this thread. Lua allows `lua_sethook` in the middle of anything, and
         // `lua_gethook` only reads a field.
         unsafe {
-            ffi::lua_sethook(state, ffi::lua_gethook(state), ffi::LUA_MASKCOUNT, instructions as c_int);
+            ffi::lua_sethook(state, ffi::lua_gethook(state), mask, instructions as c_int);
         }
     }
 }

@@ -164,12 +164,18 @@ function base.rawset(table, key, value)
     return rawset(table, key, value)
 end
 -- The handler runs after the error has been caught, and not while Lua handles it. So a handler that never ends can be stopped.
-function base.xpcall(work, handler)
-    local results = { base.pcall(work) }
-    if results[1] then
-        return unpack(results)
+local function handled(handler, is_done, ...)
+    if is_done then
+        return true, ...
     end
-    return false, handler(results[2])
+    local is_handled, result = base.pcall(handler, (...))
+    if is_handled then
+        return false, result
+    end
+    return false, "error in error handling"
+end
+function base.xpcall(work, handler)
+    return handled(handler, base.pcall(work))
 end
 -- Compiled code could escape from the sandbox.
 function base.loadstring(text, name)
@@ -183,6 +189,8 @@ function base.load(reader, name)
     for piece in reader do
         if piece == "" then
             break
+        elseif type(piece) ~= "string" and type(piece) ~= "number" then
+            return nil, "the reader has returned no string"
         end
         pieces[#pieces + 1] = piece
     end

@@ -159,7 +159,9 @@ impl Writer<'_> {
     fn length(&self, table: &Table) -> Result<Option<usize>, Failure> {
         let (mut count, mut highest) = (0, 0);
         for pair in table.pairs::<Value, Value>() {
-            let Some(index) = list_index(&pair?.0) else { return Ok(None) };
+            // As in Redis, a key that is no `int`, such as a time in milliseconds, makes an object.
+            let index = list_index(&pair?.0).filter(|&index| i32::try_from(index).is_ok());
+            let Some(index) = index else { return Ok(None) };
             count += 1;
             highest = highest.max(index);
         }
