@@ -12,8 +12,8 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use ring::agreement::{EphemeralPrivateKey, X25519};
 use ring::rand::SystemRandom;
+use ring::signature::Ed25519KeyPair;
 
 pub use holdfast_storage::platform::clock::{monotonic_ns, wall_clock_ms};
 pub use holdfast_storage::platform::locks::LongMutex;
@@ -36,25 +36,10 @@ pub fn ms_of(monotonic_ns: u64) -> u64 {
     MONOTONIC_START_MS + monotonic_ns / 1_000_000
 }
 
-/// A key pair that is used for one connection.
-pub struct EphemeralKey {
-    /// The private half; it never leaves the process.
-    pub private: EphemeralPrivateKey,
-    /// The public half; it is sent to the other side.
-    pub public: [u8; 32],
-}
-
-/// Generates a key pair. Its random bytes come from the operating system, in a simulation too: there they
-/// change only the bytes of encrypted frames.
-///
-/// # Errors
-/// When the operating system gives no random bytes.
-pub fn ephemeral_key() -> io::Result<EphemeralKey> {
-    let none = |_| io::Error::other("no random bytes for a key");
-    let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new()).map_err(none)?;
-    let public = private.compute_public_key().map_err(none)?;
-    let public = public.as_ref().try_into().map_err(io::Error::other)?;
-    Ok(EphemeralKey { private, public })
+/// A new key in PKCS #8; `None` when the operating system gives no random bytes. It takes them from there in
+/// a simulation too, as TLS does: they change only the values of encrypted bytes.
+pub fn new_ed25519_key() -> Option<Vec<u8>> {
+    Some(Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).ok()?.as_ref().to_vec())
 }
 
 /// The addresses of a host, which is an IP address or a name. Waits for the name server.

@@ -52,7 +52,7 @@ impl Dialer {
         let ready = connected.map_err(|error| error.to_string()).and_then(|(connection, _)| {
             // After a cut, TCP would wait for minutes before it sends again, and nothing else shows here that
             // the other node gets no message.
-            let limited = platform::limit_unacknowledged(connection.writer.stream(), limit);
+            let limited = platform::limit_unacknowledged(connection.writer.stream().socket(), limit);
             limited.map(|()| connection).map_err(|error| error.to_string())
         });
         ready

@@ -29,6 +29,7 @@ use crate::status::Status;
 use crate::status::replication::{LinkState, MasterLink, ReplicaInfo};
 use crate::stream::role::RoleOrder;
 use crate::stream::shard_stream::{ShardStream, StreamConfig};
+use crate::wire::certificates::Certificates;
 use crate::wire::frame::FrameKind;
 use crate::wire::hello::Identity;
 use crate::wire::log_stream::Message;
@@ -54,6 +55,8 @@ pub struct StandaloneConfig {
     pub data_port: u16,
     /// The secrets that master and replica must both know.
     pub secrets: Secrets,
+    /// The certificate that this node shows, and those that it accepts.
+    pub certificates: Certificates,
     /// `repl-timeout`, ms.
     pub timeout_ms: u64,
     /// The master from the `replicaof` directive.
@@ -210,7 +213,8 @@ struct Driver {
 impl Driver {
     fn open(config: StandaloneConfig, store: Arc<Store>) -> io::Result<(Self, Standalone)> {
         let node = store.node_id();
-        let me = SharedIdentity::new(Identity::new(node, config.secrets));
+        let certificates = config.certificates;
+        let me = SharedIdentity::new(Identity { certificates, ..Identity::new(node, config.secrets) });
         let book = AddressBook::default();
         let status = Status::new(Arc::new(View::initial(node, &Arc::new(Registry::default()))));
         let stream_config = StreamConfig {
@@ -571,8 +575,14 @@ mod tests {
         store.log().start_epoch(Epoch(7), store.node_id(), 1).unwrap();
         let (master, _links) = fake_master(store.shard_id(), 5).await;
         let secrets = Secrets::from("s");
-        let config =
-            StandaloneConfig { listeners: vec![], data_port: 1, secrets, timeout_ms: 1000, master: None };
+        let config = StandaloneConfig {
+            listeners: vec![],
+            data_port: 1,
+            secrets,
+            certificates: Certificates::default(),
+            timeout_ms: 1000,
+            master: None,
+        };
         let (mut driver, standalone) = Driver::open(config, store).unwrap();
         // The test carries out the orders.
         let (orders, mut ordered) = mpsc::unbounded_channel();

@@ -63,7 +63,7 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     let listeners = listener::bind(&snapshot.bind, snapshot.port, 0, "port")?;
     let parts = BusParts::new(Users::of_files(&config)?, &store);
     let (sender, accepted) = mpsc::unbounded_channel();
-    let bus = start::bus_config(&snapshot)?;
+    let bus = start::bus_config(&snapshot, Default::default())?;
     let callbacks = start::server_callbacks(&parts, &config, vec![sender.clone()], Arc::default());
     let cluster = holdfast_replication::bus::start_task(bus, store.clone(), callbacks)
         .await

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use holdfast_ids::Zone;
 use holdfast_replication::bus::HoldWrites;
 use holdfast_replication::standalone::STREAM_PORT_OFFSET;
+use holdfast_replication::wire::certificates::Certificates;
 use holdfast_replication::wire::frame::FrameKind;
 use holdfast_replication::{BusConfig, ServerCallbacks, StandaloneConfig, start_standalone};
 use holdfast_storage::checkpoint::manifest::ManifestError;
@@ -99,8 +100,10 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     }
     // Before the data are loaded, so that a long start is not taken for a dead process.
     let watched = watch(&snapshot)?;
-    let (store, restart) =
-        open_store(&snapshot).map_err(|error| refusal_text(Path::new(&snapshot.dir), &error))?;
+    let tls = Tls::of(&snapshot)?;
+    let certificates = tls.as_ref().map(Tls::of_bus).unwrap_or_default();
+    let (store, restart) = open_store(&snapshot, &certificates)
+        .map_err(|error| refusal_text(Path::new(&snapshot.dir), &error))?;
     if let Some(why) = &restart.recovery.torn {
         // Usual after a crash: the files of the log are used again, and have old records behind the new ones.
         tracing::info!(
@@ -120,7 +123,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
         "data loaded"
     );
     let pidfile = write_pidfile(&snapshot)?;
-    let result = serve(store, config, users, &snapshot, &watched);
+    let result = serve(store, config, users, &snapshot, tls, &watched);
     if let Some(path) = pidfile
         && let Err(error) = std::fs::remove_file(&path)
     {
@@ -176,7 +179,7 @@ fn refusal_text(root: &Path, error: &StoreError) -> String {
 
 /// Opens the data. If they are damaged, another member of the shard can help in a cluster. Without a cluster
 /// the node does not start.
-fn open_store(config: &Config) -> Result<(Arc<Store>, Restart), StoreError> {
+fn open_store(config: &Config, certificates: &Certificates) -> Result<(Arc<Store>, Restart), StoreError> {
     let (root, store_config) = (Path::new(&config.dir), store_config(config));
     if !config.cluster_enabled {
         return Store::open(root, store_config);
@@ -185,6 +188,7 @@ fn open_store(config: &Config) -> Result<(Arc<Store>, Restart), StoreError> {
         root,
         &store_config,
         &bus_settings::bus_secrets(config),
+        certificates,
         &systemd::notify_waiting,
     )
 }
@@ -233,17 +237,18 @@ fn serve(
     config: SharedConfig,
     users: Arc<Users>,
     snapshot: &Config,
+    tls: Option<Tls>,
     shown: &Arc<Watched>,
 ) -> Result<(), String> {
     let workers = worker_count(snapshot);
-    let tls = Tls::of(snapshot)?;
+    let certificates = tls.as_ref().map(Tls::of_bus).unwrap_or_default();
     let backlog = snapshot.tcp_backlog.min(i32::MAX as u64) as i32;
     let mut listeners = Vec::new();
-    if snapshot.port != 0 || tls.is_none() {
+    if snapshot.port != 0 || snapshot.tls_port == 0 {
         let plain = listener::bind(&snapshot.bind, snapshot.port, backlog, "port")?;
         listeners.extend(plain.into_iter().map(|listener| (listener, None)));
     }
-    if let Some(tls) = &tls {
+    if let Some(tls) = tls.as_ref().filter(|_| snapshot.tls_port != 0) {
         let with_tls = listener::bind(&snapshot.bind, snapshot.tls_port, backlog, "tls-port")?;
         listeners.extend(with_tls.into_iter().map(|listener| (listener, Some(tls.clone()))));
     }
@@ -255,12 +260,12 @@ fn serve(
         if !snapshot.replicaof.is_empty() {
             return Err("replicaof directive not allowed in cluster mode: use CLUSTER REPLICATE".into());
         }
-        let bus = bus_config(snapshot)?;
+        let bus = bus_config(snapshot, certificates)?;
         let callbacks = server_callbacks(&parts, &config, senders.clone(), shown.clone());
         let handle = holdfast_replication::start(bus, store.clone(), callbacks);
         cluster = Some(handle.map_err(|error| error.to_string())?);
     } else {
-        let started = start_standalone(standalone_config(snapshot)?, store.clone());
+        let started = start_standalone(standalone_config(snapshot, certificates)?, store.clone());
         standalone = Some(started.map_err(|error| format!("replication does not start: {error}"))?);
     }
     let (checkpoint_wanted, checkpoints) = mpsc::unbounded_channel();
@@ -316,7 +321,7 @@ fn serve(
 }
 
 /// The settings with which this node takes part in its cluster.
-pub(crate) fn bus_config(config: &Config) -> Result<BusConfig, String> {
+pub(crate) fn bus_config(config: &Config, certificates: Certificates) -> Result<BusConfig, String> {
     let bus_port = bus_settings::bus_port(config)?;
     Ok(BusConfig {
         on_view: logging::names::update,
@@ -329,12 +334,16 @@ pub(crate) fn bus_config(config: &Config) -> Result<BusConfig, String> {
         announced: bus_settings::announced(config, bus_port),
         zone: Zone(config.cluster_zone.clone()),
         secrets: bus_settings::bus_secrets(config),
+        certificates,
         settings: bus_settings::core_settings(config),
     })
 }
 
 /// The settings for replication without a cluster. Without a secret only replicas on this machine are let in.
-pub(crate) fn standalone_config(config: &Config) -> Result<StandaloneConfig, String> {
+pub(crate) fn standalone_config(
+    config: &Config,
+    certificates: Certificates,
+) -> Result<StandaloneConfig, String> {
     let secrets = bus_settings::secrets_without_cluster(config);
     let addresses = bus_address::of_standalone_node(config, !secrets.current.is_empty());
     if addresses.is_closed {
@@ -365,7 +374,14 @@ pub(crate) fn standalone_config(config: &Config) -> Result<StandaloneConfig, Str
         _ => return Err("replicaof takes a host and a port".into()),
     };
     let timeout_ms = config.repl_timeout * 1000;
-    Ok(StandaloneConfig { listeners, data_port: config.any_port(), secrets, timeout_ms, master })
+    Ok(StandaloneConfig {
+        listeners,
+        data_port: config.any_port(),
+        secrets,
+        certificates,
+        timeout_ms,
+        master,
+    })
 }
 
 /// What the bus calls in this server. `workers` get the connections of other nodes' servers.

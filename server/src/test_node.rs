@@ -67,14 +67,14 @@ impl TestNode {
         let parts = BusParts::new(Users::of_files(&config).expect("valid users"), &store);
         let (mut cluster, mut standalone) = (None, None);
         if snapshot.cluster_enabled {
-            let bus = start::bus_config(&snapshot).expect("a port for the bus");
+            let bus = start::bus_config(&snapshot, Default::default()).expect("a port for the bus");
             // There is no worker, so connections of other nodes' servers are closed.
             let (worker, _) = mpsc::unbounded_channel();
             let callbacks = start::server_callbacks(&parts, &config, vec![worker], Arc::default());
             let started = holdfast_replication::start(bus, store.clone(), callbacks);
             cluster = Some(started.expect("the bus starts"));
         } else {
-            let config = start::standalone_config(&snapshot).expect("valid options");
+            let config = start::standalone_config(&snapshot, Default::default()).expect("valid options");
             standalone = Some(start_standalone(config, store.clone()).expect("replication starts"));
         }
         let (checkpoint_wanted, _) = mpsc::unbounded_channel();

@@ -68,16 +68,9 @@ fn assert_closed(stream: &mut TcpStream, what: &str) {
     }
 }
 
-/// A bus frame around a body. With `spoil` its checksum is wrong.
-fn frame(version: u8, kind: u8, body: &[u8], spoil: bool) -> Vec<u8> {
-    let mut bytes = (body.len() as u32 + 6).to_le_bytes().to_vec();
-    bytes.extend([version, kind]);
-    let mut sum = crc32fast::Hasher::new();
-    sum.update(&bytes);
-    sum.update(body);
-    bytes.extend((sum.finalize() ^ u32::from(spoil)).to_le_bytes());
-    bytes.extend(body);
-    bytes
+/// A TLS record of this content type.
+fn record(kind: u8, body: &[u8]) -> Vec<u8> {
+    [&[kind, 3, 3], &(body.len() as u16).to_be_bytes()[..], body].concat()
 }
 
 fn assert_unaffected(cluster: &ClusterUnderTest, client: &mut Client) {
@@ -101,13 +94,12 @@ fn garbage_on_the_bus_closes_only_its_own_connection() {
         ("a message of Redis's own bus", [b"RCmb".as_slice(), &[0; 2300]].concat()),
         ("a length of nothing", vec![0; 64]),
         ("an oversized length", [u32::MAX.to_le_bytes().as_slice(), &[1, 1, 0, 0, 0, 0]].concat()),
-        ("a frame of version 9", frame(9, 1, b"abc", false)),
-        ("a frame of kind 77", frame(1, 77, b"abc", false)),
-        ("gossip before the hello", frame(1, 2, b"abc", false)),
-        ("a hello with a wrong checksum", frame(1, 1, b"abc", true)),
-        ("a hello that is no hello", frame(1, 1, &[0xc1; 100], false)),
-        ("a hello beyond its limit", frame(1, 1, &[0x90; 5000], false)),
-        ("half a frame", frame(1, 1, &[0x90; 500], false)[..200].to_vec()),
+        ("a record of type 77", record(77, b"abc")),
+        ("data before the handshake", record(23, b"abc")),
+        ("a handshake that is none", record(22, &[&[1, 0, 0, 96][..], &[0xc1; 96]].concat())),
+        ("a handshake beyond its limit", record(22, &[1, 0xff, 0xff, 0xff])),
+        ("a record beyond its limit", record(22, &[0x90; 50_000])),
+        ("half a record", record(22, &[0x90; 500])[..200].to_vec()),
     ];
     for round in 0..5 {
         for (what, bytes) in &cases {
@@ -125,15 +117,14 @@ fn garbage_on_the_bus_closes_only_its_own_connection() {
 }
 
 #[test]
-fn claimed_frame_lengths_cost_no_memory_and_silent_peers_are_disconnected() {
+fn claimed_lengths_cost_no_memory_and_silent_peers_are_disconnected() {
     let cluster = pair("claims");
     let mut client = cluster.client(0);
     let before = cluster.nodes[0].resident_kib();
     let mut peers: Vec<TcpStream> = (0..200).map(|_| bus(&cluster, 0)).collect();
     for (number, stream) in peers.iter_mut().enumerate() {
-        let length: u32 = [1030, 1 << 20, 1 << 30, u32::MAX][number % 4];
-        let _closed_early =
-            stream.write_all(&[length.to_le_bytes().as_slice(), &[1, 1, 9, 9, 9, 9]].concat());
+        let length: u32 = [1030, 60_000, 1 << 20, (1 << 24) - 1][number % 4];
+        let _closed_early = stream.write_all(&record(22, &(1 << 24 | length).to_be_bytes()));
     }
     assert_unaffected(&cluster, &mut client);
     let grown = cluster.nodes[0].resident_kib().saturating_sub(before);
@@ -174,7 +165,7 @@ fn a_flood_of_silent_connections_keeps_no_node_out_of_the_cluster() {
 fn a_peer_that_sends_its_hello_byte_by_byte_is_disconnected() {
     let cluster = pair("drip");
     let mut client = cluster.client(0);
-    let bytes = frame(1, 1, &[0x90; 900], false);
+    let bytes = record(22, &[0x90; 900]);
     let mut stream = bus(&cluster, 0);
     let started = Instant::now();
     for byte in bytes {

@@ -1,6 +1,7 @@
 //! Small suites in one program, because linking a program takes seconds. Each of their tests starts a cluster
 //! of its own. `cargo test -p holdfast-tests --test own_clusters cluster_recover::` runs one of them.
 
+mod bus_certificates;
 mod bus_garbage;
 mod data_directories;
 mod cluster_addresses;

@@ -15,6 +15,7 @@ use crate::platform;
 use crate::pubsub::Deliver;
 use crate::requests::Announced;
 use crate::stream::role::HoldWrites;
+use crate::wire::certificates::Certificates;
 use crate::wire::secrets::Secrets;
 
 /// How a node takes part in its cluster.
@@ -28,6 +29,8 @@ pub struct BusConfig {
     pub zone: Zone,
     /// `cluster-secret` and `cluster-secret-previous`, or the secret of the password
     pub secrets: Secrets,
+    /// The certificate that this node shows, and those that it accepts.
+    pub certificates: Certificates,
     /// The directives that the cluster core uses.
     pub settings: Settings,
     /// Called with each new view of the cluster, before the events of the same step are logged.

@@ -11,13 +11,14 @@ use crate::platform::{self, OwnedReadHalf, OwnedWriteHalf, TcpStream};
 use crate::wire::frame::FrameKind;
 use crate::wire::frame_io::{FrameReader, FrameWriter};
 use crate::wire::hello::{self, Connection, HelloError, Identity};
+use crate::wire::tls::{TlsReader, TlsWriter};
 
 /// A connection of the bus, after its hello.
 pub type BusConnection = Connection<OwnedReadHalf, OwnedWriteHalf>;
 /// The receiving half of a [`BusConnection`].
-pub type BusReader = FrameReader<OwnedReadHalf>;
+pub type BusReader = FrameReader<TlsReader<OwnedReadHalf>>;
 /// The sending half of a [`BusConnection`].
-pub type BusWriter = FrameWriter<OwnedWriteHalf>;
+pub type BusWriter = FrameWriter<TlsWriter<OwnedWriteHalf>>;
 
 /// Dialing is given up after this time.
 const CONNECT_TIME_MS: u64 = 2000;
@@ -58,9 +59,9 @@ impl ConnectError {
     /// Whether another attempt would fail in the same way: no process listens there, or this node and the one
     /// there do not fit together.
     pub fn is_final(&self) -> bool {
-        use HelloError::{Myself, Secret, Version};
+        use HelloError::{Myself, Secret, Tls, Version};
         self.is_refusal()
-            || matches!(self, Self::Hello { error: Myself | Secret { .. } | Version { .. }, .. })
+            || matches!(self, Self::Hello { error: Myself | Secret { .. } | Tls(_) | Version { .. }, .. })
     }
 }
 
@@ -96,7 +97,9 @@ pub async fn connect(
 pub fn adopt(connection: BusConnection) -> io::Result<BusConnection> {
     let BusConnection { peer, start, bus_port, reader, writer } = connection;
     let ((reader, make_reader), (writer, make_writer)) = (reader.into_parts(), writer.into_parts());
+    let ((reader, decrypting), (writer, encrypting)) = (reader.into_parts(), writer.into_parts());
     let (reader, writer) = platform::adopt(reader, writer)?;
+    let (reader, writer) = (decrypting(reader), encrypting(writer));
     Ok(BusConnection { peer, start, bus_port, reader: make_reader(reader), writer: make_writer(writer) })
 }
 

@@ -322,8 +322,9 @@ async fn connections_without_a_hello_get_no_answer_and_keep_no_node_out() {
     let mut answer = Vec::new();
     // A reset counts as closed too: the other side had not read all bytes.
     if garbage.read_to_end(&mut answer).await.is_ok() {
-        assert!(answer.is_empty());
+        assert!(answer.len() <= 7, "more than an alert of TLS");
     }
+    answer.clear();
     let mut one = node(1, "s").await;
     one.ping(&two, 5);
     assert_eq!(two.next_gossip().await, (one.id, 5));

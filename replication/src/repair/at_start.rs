@@ -21,6 +21,7 @@ use crate::links::peer_error::PeerError;
 use crate::log_span::LogSpan;
 use crate::metadata_group::offline::OfflineGroup;
 use crate::platform;
+use crate::wire::certificates::Certificates;
 use crate::wire::hello::Identity;
 use crate::wire::secrets::Secrets;
 use crate::wire::start_book::own_start;
@@ -63,6 +64,7 @@ pub fn open_store(
     root: &Path,
     config: &StoreConfig,
     secrets: &Secrets,
+    certificates: &Certificates,
     set_status: SetStatus<'_>,
 ) -> Result<(Arc<Store>, Restart), StoreError> {
     let (mut last, mut repaired) = (None, Vec::new());
@@ -93,7 +95,7 @@ pub fn open_store(
             );
             return Err(error);
         }
-        let shard = match known_shard(root, secrets) {
+        let shard = match known_shard(root, secrets, certificates) {
             Ok(Some(shard)) if !shard.others.is_empty() => shard,
             Ok(_) => return Err(error),
             Err(why) => {
@@ -137,7 +139,11 @@ pub fn open_store(
 }
 
 /// What this node's own metadata says about its shard; `None` if the node is in none.
-fn known_shard(root: &Path, secrets: &Secrets) -> Result<Option<KnownShard>, String> {
+fn known_shard(
+    root: &Path,
+    secrets: &Secrets,
+    certificates: &Certificates,
+) -> Result<Option<KnownShard>, String> {
     let directory = DataDir::open_offline(root).map_err(|error| error.to_string())?;
     let node = directory.identity().node;
     let secrets = secrets.clone().with_earlier(&directory).map_err(|error| error.to_string())?;
@@ -151,6 +157,7 @@ fn known_shard(root: &Path, secrets: &Secrets) -> Result<Option<KnownShard>, Str
     let me = Identity {
         start: own_start(&directory.identity()),
         bus_port: registry.nodes.get(&node).map_or(0, |record| record.address.bus_port),
+        certificates: certificates.clone(),
         ..Identity::new(node, secrets.clone())
     };
     let others = members_to_ask(register, node).into_iter().map(|other| {

@@ -187,7 +187,7 @@ fn start_again(root: &Path, node: NodeRecord, other: NodeRecord) -> Arc<Store> {
     let config = StoreConfig { load_threads: 1, ..StoreConfig::default() };
     let alone = Store::open(root, config.clone()).unwrap_err();
     assert_eq!(alone.damage(), Some(Damage::Log), "{alone}");
-    open_store(root, &config, &"secret".into(), &|_| ()).unwrap().0
+    open_store(root, &config, &"secret".into(), &Default::default(), &|_| ()).unwrap().0
 }
 
 #[tokio::test(flavor = "current_thread")]

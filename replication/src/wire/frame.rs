@@ -1,16 +1,12 @@
 //! FORMAT: the frame around every message on the bus. Numbers are little-endian.
 //!
 //! ```text
-//! 0       4         5      6        10
-//! | length | version | kind | crc32 | body … |                version 1: the hello
-//!   length  bytes that follow it: 6 + body
-//!   crc32   of length, version, kind and body
-//!
-//! 0       4         5      6      22
-//! | length | version | kind | tag | encrypted body … |        version 2: after the hello
-//!   length  bytes that follow it: 18 + body
-//!   tag     authenticates length, version, kind and body (seal.rs)
+//! 0       4         5      6
+//! | length | version | kind | body … |
+//!   length  bytes that follow it: 2 + body
 //! ```
+//!
+//! Frames travel within TLS, which notices every changed byte.
 //!
 //! A length beyond the connection's limit is refused before memory is allocated for it. Memory grows with the
 //! bytes that arrive, not with the announced length. Every error ends the connection, because nothing shows
@@ -21,24 +17,16 @@ use std::io;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio_util::codec::{Decoder, Encoder};
 
-use crate::wire::seal::{Seal, TAG_SIZE};
-
-/// Version of a frame with a checksum. The messages in it have versions of their own.
+/// Version of a frame. The messages in it have versions of their own.
 pub const FRAME_VERSION: u8 = 1;
-/// Version of a sealed frame.
-pub const SEALED_VERSION: u8 = 2;
-/// Bytes before the body of a frame with a checksum.
-pub const FRAME_HEADER_SIZE: usize = CRC.end;
+/// Bytes before the body of a frame.
+pub const FRAME_HEADER_SIZE: usize = KIND + 1;
 
 const LENGTH: std::ops::Range<usize> = 0..4;
 const VERSION: usize = LENGTH.end;
 const KIND: usize = VERSION + 1;
-const CRC: std::ops::Range<usize> = KIND + 1..KIND + 5;
-const TAG: std::ops::Range<usize> = KIND + 1..KIND + 1 + TAG_SIZE;
 /// At most this many bytes are reserved ahead of the data that fills them.
 const GROWTH_MAX: usize = 256 << 10;
-
-const _: () = assert!(CRC.end == 10 && TAG.end == 22);
 
 /// The purpose of a frame and, after the hello, of a whole connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -140,20 +128,6 @@ pub enum FrameError {
         /// The connection's kind.
         expected: FrameKind,
     },
-    /// The checksum does not match: the frame changed on its way.
-    #[error("a frame of {length} bytes fails its checksum")]
-    Checksum {
-        /// Its body's length.
-        length: usize,
-    },
-    /// The tag does not match: the frame is not the one that the other node sent next.
-    #[error(
-        "a frame of {length} bytes is not the next one of the node that said hello: it was made, changed, repeated or held back on its way"
-    )]
-    Seal {
-        /// Its body's length.
-        length: usize,
-    },
     /// The body is too long to be sent.
     #[error("a body of {length} bytes is too long to send as {kind:?}")]
     TooLongToSend {
@@ -168,31 +142,12 @@ pub enum FrameError {
 #[derive(Debug)]
 pub struct FrameCodec {
     kind: FrameKind,
-    seal: Option<Seal>,
 }
 
 impl FrameCodec {
-    /// For frames of this kind with a checksum.
+    /// For frames of this kind.
     pub fn new(kind: FrameKind) -> Self {
-        Self { kind, seal: None }
-    }
-
-    /// For encrypted frames of this kind.
-    pub fn with_seal(kind: FrameKind, seal: Seal) -> Self {
-        Self { kind, seal: Some(seal) }
-    }
-
-    fn is_sealed(&self) -> bool {
-        self.seal.is_some()
-    }
-
-    fn version(&self) -> u8 {
-        if self.is_sealed() { SEALED_VERSION } else { FRAME_VERSION }
-    }
-
-    /// Bytes before the body.
-    fn header_size(&self) -> usize {
-        if self.is_sealed() { TAG.end } else { CRC.end }
+        Self { kind }
     }
 
     /// The kind of its frames.
@@ -205,14 +160,14 @@ impl FrameCodec {
     fn check_head(&self, bytes: &[u8]) -> Result<Option<usize>, FrameError> {
         let Some(length) = number_at(bytes, LENGTH) else { return Ok(None) };
         let length = length as usize;
-        let min = self.header_size() - LENGTH.end;
+        let min = FRAME_HEADER_SIZE - LENGTH.end;
         let max = min + self.kind.body_max();
         if !(min..=max).contains(&length) {
             return Err(FrameError::Length { length, min, max });
         }
         match bytes.get(VERSION) {
-            Some(&found) if found != self.version() => {
-                return Err(FrameError::Version { found, expected: self.version() });
+            Some(&found) if found != FRAME_VERSION => {
+                return Err(FrameError::Version { found, expected: FRAME_VERSION });
             }
             _ => {}
         }
@@ -237,20 +192,7 @@ impl Decoder for FrameCodec {
             return Ok(None);
         }
         let mut frame = source.split_to(total);
-        let (head, body) = frame.split_at_mut(self.header_size());
-        let length = body.len();
-        match &mut self.seal {
-            Some(seal) => {
-                let mut tag = [0; TAG_SIZE];
-                tag.copy_from_slice(&head[TAG]);
-                seal.open(&head[..TAG.start], tag, body).map_err(|_| FrameError::Seal { length })?;
-            }
-            None if number_at(head, CRC) != Some(crc_of(&head[..CRC.start], body)) => {
-                return Err(FrameError::Checksum { length });
-            }
-            None => {}
-        }
-        frame.advance(self.header_size());
+        frame.advance(FRAME_HEADER_SIZE);
         Ok(Some(frame.freeze()))
     }
 
@@ -274,7 +216,7 @@ impl FrameCodec {
         write: impl FnOnce(&mut BytesMut) -> Result<(), E>,
     ) -> Result<(), E> {
         let start = out.len();
-        out.put_bytes(0, self.header_size());
+        out.put_bytes(0, FRAME_HEADER_SIZE);
         let written = write(out).and_then(|()| Ok(self.finish(&mut out[start..])?));
         if written.is_err() {
             out.truncate(start);
@@ -283,26 +225,15 @@ impl FrameCodec {
     }
 
     /// Fills in the header of a frame whose body is complete.
-    fn finish(&mut self, frame: &mut [u8]) -> Result<(), FrameError> {
+    fn finish(&self, frame: &mut [u8]) -> Result<(), FrameError> {
         let counted = (frame.len() - LENGTH.end) as u32;
-        let (head, body) = frame.split_at_mut(self.header_size());
-        let too_long = FrameError::TooLongToSend { length: body.len(), kind: self.kind };
+        let (head, body) = frame.split_at_mut(FRAME_HEADER_SIZE);
         if body.len() > self.kind.body_max() {
-            return Err(too_long);
+            return Err(FrameError::TooLongToSend { length: body.len(), kind: self.kind });
         }
         head[LENGTH].copy_from_slice(&counted.to_le_bytes());
-        head[VERSION] = self.version();
+        head[VERSION] = FRAME_VERSION;
         head[KIND] = self.kind.number();
-        match &mut self.seal {
-            Some(seal) => {
-                let tag = seal.seal(&head[..TAG.start], body).map_err(|_| too_long)?;
-                head[TAG].copy_from_slice(&tag);
-            }
-            None => {
-                let sum = crc_of(&head[..CRC.start], body);
-                head[CRC].copy_from_slice(&sum.to_le_bytes());
-            }
-        }
         Ok(())
     }
 }
@@ -323,18 +254,9 @@ fn number_at(bytes: &[u8], place: std::ops::Range<usize>) -> Option<u32> {
     bytes.get(place)?.try_into().ok().map(u32::from_le_bytes)
 }
 
-fn crc_of(head: &[u8], body: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(head);
-    hasher.update(body);
-    hasher.finalize()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::platform::ephemeral_key;
-    use crate::wire::seal::Seals;
 
     fn framed(kind: FrameKind, body: &[u8]) -> BytesMut {
         let mut out = BytesMut::new();
@@ -345,9 +267,7 @@ mod tests {
     #[test]
     fn a_frame_has_exactly_the_documented_bytes() {
         let frame = framed(FrameKind::Gossip, b"hold");
-        assert_eq!(frame[..6], [10, 0, 0, 0, 1, 2]);
-        assert_eq!(frame[6..10], crc32fast::hash(b"\x0a\0\0\0\x01\x02hold").to_le_bytes());
-        assert_eq!(&frame[10..], b"hold");
+        assert_eq!(&frame[..], b"\x06\0\0\0\x01\x02hold");
     }
 
     #[test]
@@ -376,22 +296,9 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_byte_anywhere_is_refused() {
-        let whole = framed(FrameKind::LogStream, b"some bytes of a log");
-        for at in 0..whole.len() {
-            for bit in 0..8 {
-                let mut source = whole.clone();
-                source[at] ^= 1 << bit;
-                let read = FrameCodec::new(FrameKind::LogStream).decode_eof(&mut source);
-                assert!(read.is_err(), "bit {bit} of byte {at}: {read:?}");
-            }
-        }
-    }
-
-    #[test]
     fn a_length_beyond_the_limit_is_refused_before_memory_is_allocated() {
         for kind in FrameKind::ALL {
-            for length in [0, 5, (6 + kind.body_max() + 1) as u32, u32::MAX] {
+            for length in [0, 1, (2 + kind.body_max() + 1) as u32, u32::MAX] {
                 let mut source = BytesMut::from(&length.to_le_bytes()[..]);
                 let error = FrameCodec::new(kind).decode(&mut source).unwrap_err();
                 assert!(
@@ -429,64 +336,5 @@ mod tests {
         let error =
             FrameCodec::new(kind).encode(vec![1; kind.body_max() + 1], &mut BytesMut::new()).unwrap_err();
         assert!(matches!(error, FrameError::TooLongToSend { .. }), "{error}");
-    }
-
-    /// The two ends of one direction of a sealed connection.
-    fn sealed(kind: FrameKind) -> (FrameCodec, FrameCodec) {
-        let (one, two) = (ephemeral_key().unwrap(), ephemeral_key().unwrap());
-        let (dialer, listener) = (one.public, two.public);
-        let near = Seals::derive_keys(one, &listener, b"s", (&dialer, &listener)).unwrap();
-        let far = Seals::derive_keys(two, &dialer, b"s", (&dialer, &listener)).unwrap();
-        let codec = |seal| FrameCodec::with_seal(kind, seal);
-        (codec(near.from_dialer), codec(far.from_dialer))
-    }
-
-    #[test]
-    fn sealed_frames_arrive_in_small_pieces_and_are_unreadable_on_the_wire() {
-        let (mut near, mut far) = sealed(FrameKind::LogStream);
-        let mut wire = BytesMut::new();
-        for body in [&b"a value"[..], b"", &[9; 5000]] {
-            near.encode(body, &mut wire).unwrap();
-        }
-        assert_eq!(wire[..6], [25, 0, 0, 0, 2, 4]);
-        assert!(!wire.windows(7).any(|bytes| bytes == b"a value"));
-        let (mut source, mut found) = (BytesMut::new(), Vec::new());
-        for byte in wire {
-            source.extend_from_slice(&[byte]);
-            found.extend(far.decode(&mut source).unwrap());
-        }
-        assert_eq!(found, [&b"a value"[..], b"", &[9; 5000]]);
-    }
-
-    #[test]
-    fn a_sealed_connection_refuses_changed_frames_and_unsealed_ones() {
-        for at in 0..TAG.end + 4 {
-            let (mut near, mut far) = sealed(FrameKind::Gossip);
-            let mut source = BytesMut::new();
-            near.encode(b"hold", &mut source).unwrap();
-            source[at] ^= 1;
-            assert!(far.decode_eof(&mut source).is_err(), "byte {at}");
-        }
-        let (_, mut far) = sealed(FrameKind::Gossip);
-        let error = far.decode(&mut framed(FrameKind::Gossip, &[1; 50])).unwrap_err();
-        assert!(matches!(error, FrameError::Version { found: 1, expected: 2 }), "{error}");
-    }
-
-    #[test]
-    fn garbage_is_refused_without_a_panic() {
-        let mut rng = fastrand::Rng::with_seed(7);
-        for _ in 0..20_000 {
-            let kind = FrameKind::ALL[rng.usize(..FrameKind::ALL.len())];
-            let length = rng.usize(1..80);
-            let mut source: BytesMut = std::iter::repeat_with(|| rng.u8(..)).take(length).collect();
-            // Sometimes with a valid header, so that the checks behind it run too.
-            if rng.bool() && source.len() >= FRAME_HEADER_SIZE {
-                let length = (source.len() - LENGTH.end) as u32;
-                source[LENGTH].copy_from_slice(&length.to_le_bytes());
-                source[VERSION] = FRAME_VERSION;
-                source[KIND] = kind.number();
-            }
-            assert!(FrameCodec::new(kind).decode_eof(&mut source).is_err());
-        }
     }
 }

@@ -6,7 +6,6 @@ use tokio_util::codec::Decoder;
 
 use crate::platform;
 use crate::wire::frame::{FrameCodec, FrameError, FrameKind};
-use crate::wire::seal::Seal;
 
 /// Bytes reserved for reading while the length of the next frame is unknown.
 const READ_RESERVE_BYTES: usize = 8 << 10;
@@ -30,9 +29,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { stream, codec: FrameCodec::new(kind), unread: BytesMut::new(), received_bytes: 0 }
     }
 
-    /// Reads the same connection as one of another kind from the next frame on, encrypted.
-    pub fn for_kind(self, kind: FrameKind, seal: Seal) -> Self {
-        Self { codec: FrameCodec::with_seal(kind, seal), ..self }
+    /// Reads the same connection as one of another kind from the next frame on.
+    pub fn for_kind(self, kind: FrameKind) -> Self {
+        Self { codec: FrameCodec::new(kind), ..self }
     }
 
     /// The kind of the connection.
@@ -92,9 +91,9 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         Self { stream, codec: FrameCodec::new(kind), framed: BytesMut::new() }
     }
 
-    /// Writes the same connection as one of another kind from the next frame on, encrypted.
-    pub fn for_kind(self, kind: FrameKind, seal: Seal) -> Self {
-        Self { codec: FrameCodec::with_seal(kind, seal), ..self }
+    /// Writes the same connection as one of another kind from the next frame on.
+    pub fn for_kind(self, kind: FrameKind) -> Self {
+        Self { codec: FrameCodec::new(kind), ..self }
     }
 
     /// Takes the stream out. Returns it with a function that makes a writer again from it or from its
@@ -154,6 +153,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         self.codec.encode_with(&mut self.framed, write)?;
         platform::probe::frame_sent(self.framed.len());
         self.stream.write_all(&self.framed).await.map_err(FrameError::Io)?;
+        self.stream.flush().await.map_err(FrameError::Io)?;
         if self.framed.capacity() > KEPT_BYTES_MAX {
             self.framed = BytesMut::new();
         }

@@ -1,78 +1,67 @@
-//! FORMAT: the hello, the first frames of every connection of the bus. Each side says who it is, the dialer
-//! says what the connection is for, and both prove that they know `cluster-secret`. MessagePack arrays in
-//! frames of kind Hello.
+//! FORMAT: the hello, the first frames of every connection of the bus, after the handshake of TLS 1.3. Each
+//! side says who it is, the dialer says what the connection is for, and both prove that they know
+//! `cluster-secret`. MessagePack arrays in frames of kind Hello.
 //!
 //! ```text
-//! dialer → listener   Hello      its versions, the connection's kind, its id and start, the id it expects, a public key
-//! listener → dialer   Challenge  the version chosen, a public key; nothing about the node
-//! dialer → listener   Proof      for each secret it knows: HMAC-SHA256(secret, "dialer" and all of the above)
-//! listener → dialer   Welcome    HMAC-SHA256(secret, "listener" and all of the above and what it says), what it says: its id and start, and
-//!                                whether it takes the dialer for the node that the dialer says to be
+//! dialer → listener   Hello     its versions, the connection's kind, its id and start, the id it expects, a proof for each of its secrets
+//! listener → dialer   Welcome   the version chosen, its id and start, whether it takes the dialer for that node, a proof
+//!
+//! proof = HMAC-SHA256(secret, "holdfast bus: dialer\0" or "holdfast bus: listener\0", then the tls-exporter of RFC 9266)
 //! ```
+//!
+//! The exporter differs for each TLS session. So a proof is worthless in another one: it cannot be replayed,
+//! and an attacker between two nodes cannot pass it on. It names the prover's role, so it cannot be sent back.
+//!
+//! The dialer proves itself first. A stranger who connects gets the certificate and nothing else, and so
+//! cannot try guesses of the secret offline. A stranger whom a node dials can: the secret must be random.
+//!
+//! While a secret is replaced a node knows several. The listener takes the first of its own that the dialer
+//! has proved, and answers with that. It chooses the highest version that both speak.
 //!
 //! A copy of a node's directory has the node's id and secret, but another start. Neither side goes on with a
 //! start that is not the node's (`start_book.rs`).
-//!
-//! The dialer proves itself first. A dialer that does not know the secret gets a fresh key and learns nothing
-//! else. Each side's proof covers the other's fresh key, so a recorded proof is worthless. It also covers the
-//! prover's role, so a proof cannot be sent back to the node that made it. An empty secret is a secret like
-//! any other: both sides must have it.
-//!
-//! While a secret is replaced a node knows several. The listener takes the first of its own that the dialer
-//! has proved, and answers with that.
-//!
-//! After the hello all frames are sealed with keys that only the two sides know (`seal.rs`).
-//!
-//! The listener chooses the highest version that both speak. The proofs cover the versions of both sides, so
-//! an attacker between two nodes cannot make them use an older one.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 
-use hmac::{Hmac, KeyInit, Mac};
 use holdfast_cluster::join::Target;
 use holdfast_cluster::{StartClaim, Verdict};
 use holdfast_ids::{Incarnation, NodeId};
+use ring::hmac;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_bytes::ByteArray;
-use sha2::Sha256;
-use subtle::ConstantTimeEq;
+use serde_bytes::{ByteArray, ByteBuf};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::platform::{self, EphemeralKey, ephemeral_key};
+use crate::platform;
+use crate::wire::certificates::Certificates;
 use crate::wire::frame::{FrameError, FrameKind};
 use crate::wire::frame_io::{FrameReader, FrameWriter};
-use crate::wire::seal::Seals;
 use crate::wire::secrets::{Secrets, SharedSecrets};
 use crate::wire::start_book::StartBook;
+use crate::wire::tls::{self, TlsReader, TlsWriter};
 
 /// The oldest version of what follows the hello that this build speaks.
 pub const OLDEST_VERSION: u16 = 2;
 /// The newest version that this build speaks.
 pub const NEWEST_VERSION: u16 = 2;
-/// A hello that takes longer fails.
+/// A hello that takes longer fails. This includes the TLS handshake.
 pub const HELLO_TIME_MS: u64 = 2000;
 
-const MAGIC: &str = "holdfast bus";
 const PROOF_OF_DIALER: &[u8] = b"holdfast bus: dialer\0";
 const PROOF_OF_LISTENER: &[u8] = b"holdfast bus: listener\0";
 
 type Id = ByteArray<20>;
-/// An X25519 public key.
-type Key = ByteArray<32>;
-type Digest = ByteArray<32>;
 
 #[derive(Serialize, Deserialize)]
 struct Hello {
-    magic: String,
     oldest_version: u16,
     newest_version: u16,
     kind: u8,
     node: Id,
     dialed: Option<Id>,
     has_secret: bool,
-    key: Key,
     start: Start,
+    proofs: Vec<ByteBuf>,
 }
 
 /// Which start of its node a process is, and the port of its bus.
@@ -96,31 +85,13 @@ impl Start {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Challenge {
-    version: u16,
-    key: Key,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Proof {
-    digests: Vec<Digest>,
-}
-
-#[derive(Serialize, Deserialize)]
 struct Welcome {
-    /// An encoded [`Listener`].
-    #[serde(with = "serde_bytes")]
-    listener: Vec<u8>,
-    digest: Digest,
-}
-
-/// What a listener says.
-#[derive(Serialize, Deserialize)]
-struct Listener {
+    version: u16,
     node: Id,
     start: Start,
     #[serde(with = "VerdictDef")]
     verdict: Verdict,
+    proof: ByteBuf,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -144,6 +115,8 @@ pub struct Identity {
     pub node: NodeId,
     /// The secrets that it proves to know and accepts. Copies of the identity share them.
     pub secrets: SharedSecrets,
+    /// The certificate that it shows, and those that it accepts.
+    pub certificates: Certificates,
     /// Which start of the node this is.
     pub start: StartClaim,
     /// The port of the node's bus, as it announces it.
@@ -156,7 +129,8 @@ impl Identity {
     /// A node with its secrets, or with a single one.
     pub fn new(node: NodeId, secrets: impl Into<Secrets>) -> Self {
         let (start, starts) = (StartClaim::default(), StartBook::default());
-        Self { node, secrets: SharedSecrets::new(secrets.into()), start, bus_port: 0, starts }
+        let (secrets, certificates) = (SharedSecrets::new(secrets.into()), Certificates::default());
+        Self { node, secrets, certificates, start, bus_port: 0, starts }
     }
 }
 
@@ -165,10 +139,15 @@ impl Identity {
 pub enum HelloError {
     /// The connection failed, or a frame was invalid.
     #[error("no hello: {0}")]
-    Frame(#[from] FrameError),
+    Frame(FrameError),
+    /// The other side does not speak TLS 1.3, or one side refuses the other's certificate.
+    #[error(
+        "TLS failed: {0}. With tls-replication or tls-cluster, each node needs a certificate of an authority in the others' tls-ca-cert-file"
+    )]
+    Tls(rustls::Error),
     /// The other side closed the connection. A listener that does not accept the proof gives no other answer.
     #[error(
-        "the other node hung up during the hello: it has stopped, has another cluster-secret, or runs without cluster-enabled"
+        "the other node hung up during the hello: it has stopped, has another cluster-secret, refuses this node's certificate, or runs without cluster-enabled"
     )]
     HungUp,
     /// The hello took longer than [`HELLO_TIME_MS`].
@@ -230,9 +209,29 @@ pub enum HelloError {
         /// Why.
         verdict: Verdict,
     },
-    /// The operating system gives no random bytes.
-    #[error("no key for a hello: {0}")]
-    NoKey(std::io::Error),
+}
+
+impl From<io::Error> for HelloError {
+    fn from(error: io::Error) -> Self {
+        use ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+        match error.downcast::<rustls::Error>() {
+            Ok(error) => Self::Tls(error),
+            // A listener that closes a connection with unread bytes resets it.
+            Err(error) => match error.kind() {
+                ConnectionReset | BrokenPipe | ConnectionAborted | UnexpectedEof => Self::HungUp,
+                _ => Self::Frame(error.into()),
+            },
+        }
+    }
+}
+
+impl From<FrameError> for HelloError {
+    fn from(error: FrameError) -> Self {
+        match error {
+            FrameError::Io(error) => error.into(),
+            other => Self::Frame(other),
+        }
+    }
 }
 
 impl HelloError {
@@ -275,9 +274,9 @@ pub struct Connection<R, W> {
     /// The port of that node's bus, as it announces it.
     pub bus_port: u16,
     /// The receiving half.
-    pub reader: FrameReader<R>,
+    pub reader: FrameReader<TlsReader<R>>,
     /// The sending half.
-    pub writer: FrameWriter<W>,
+    pub writer: FrameWriter<TlsWriter<W>>,
 }
 
 impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Connection<R, W> {
@@ -327,41 +326,33 @@ async fn dial_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     dialed: Option<NodeId>,
     to: &str,
 ) -> Result<Connection<R, W>, HelloError> {
+    let (reader, writer) = tls::dial((reader, writer), &me.certificates).await?;
+    let binding = reader.channel_binding()?;
     let mut reader = FrameReader::new(reader, FrameKind::Hello);
     let mut writer = FrameWriter::new(writer, FrameKind::Hello);
     let secrets = me.secrets.get();
-    let own = ephemeral_key().map_err(HelloError::NoKey)?;
     let hello = Hello {
-        magic: MAGIC.to_owned(),
         oldest_version: OLDEST_VERSION,
         newest_version: NEWEST_VERSION,
         kind: kind.number(),
         node: Id::new(me.node.0),
         dialed: dialed.map(|node| Id::new(node.0)),
         has_secret: !secrets.current.is_empty(),
-        key: Key::new(own.public),
         start: Start::of(me),
+        proofs: secrets.all().map(|secret| prove(secret, PROOF_OF_DIALER, &binding)).collect(),
     };
     send(&mut writer, &hello).await?;
-    let challenge: Challenge = receive(&mut reader).await?;
-    if !(OLDEST_VERSION..=NEWEST_VERSION).contains(&challenge.version) {
-        let (oldest, newest) = (challenge.version, challenge.version);
-        return Err(HelloError::Version { oldest, newest, claimed: None });
-    }
-    let prove = |secret: &Vec<u8>| digest(secret, PROOF_OF_DIALER, &hello, &challenge, &[]);
-    send(&mut writer, &Proof { digests: secrets.all().map(prove).collect() }).await?;
-    let welcome: Welcome = receive(&mut reader).await?;
-    let Listener { node, start, verdict } = decode(&welcome.listener)?;
+    let Welcome { version, node, start, verdict, proof } = receive(&mut reader).await?;
     let found = NodeId(node.into_array());
-    let is_proven = |secret: &&Vec<u8>| {
-        let expected = digest(secret, PROOF_OF_LISTENER, &hello, &challenge, &welcome.listener);
-        bool::from(expected.ct_eq(&*welcome.digest))
-    };
-    let Some(secret) = secrets.all().find(is_proven) else {
+    let Some(secret) = secrets.all().find(|secret| proves(&proof, secret, PROOF_OF_LISTENER, &binding))
+    else {
         // A listener that knows the secret would have refused our proof and closed the connection. This one
         // went on without knowing it.
         return Err(HelloError::Secret { claimed: found, has_none: false });
     };
+    if !(OLDEST_VERSION..=NEWEST_VERSION).contains(&version) {
+        return Err(HelloError::Version { oldest: version, newest: version, claimed: Some(found) });
+    }
     if found == me.node && start != hello.start {
         return Err(HelloError::Twin);
     }
@@ -371,13 +362,12 @@ async fn dial_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         return Err(HelloError::NotTaken { by: found, verdict, start: me.start.incarnation });
     }
     me.secrets.note_hello(&secrets.current, found, *secret == secrets.current);
-    let seals = seals(own, &challenge.key, secret, &hello, &challenge)?;
     Ok(Connection {
         peer: found,
         start: Incarnation(start.incarnation),
         bus_port: start.bus_port,
-        reader: reader.for_kind(kind, seals.from_listener),
-        writer: writer.for_kind(kind, seals.from_dialer),
+        reader: reader.for_kind(kind),
+        writer: writer.for_kind(kind),
     })
 }
 
@@ -386,12 +376,11 @@ async fn accept_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     me: &Identity,
     from: &str,
 ) -> Result<Connection<R, W>, HelloError> {
+    let (reader, writer) = tls::accept((reader, writer), &me.certificates).await?;
+    let binding = reader.channel_binding()?;
     let mut reader = FrameReader::new(reader, FrameKind::Hello);
     let mut writer = FrameWriter::new(writer, FrameKind::Hello);
     let hello: Hello = receive(&mut reader).await?;
-    if hello.magic != MAGIC {
-        return Err(HelloError::Malformed("it does not begin with the bus's name".to_owned()));
-    }
     let claimed = NodeId(hello.node.into_array());
     let version = hello.newest_version.min(NEWEST_VERSION);
     if version < hello.oldest_version.max(OLDEST_VERSION) {
@@ -401,14 +390,8 @@ async fn accept_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let kind = FrameKind::of_number(hello.kind)
         .filter(|kind| *kind != FrameKind::Hello)
         .ok_or_else(|| HelloError::Malformed(format!("unknown kind of connection {}", hello.kind)))?;
-    let own = ephemeral_key().map_err(HelloError::NoKey)?;
-    let challenge = Challenge { version, key: Key::new(own.public) };
-    send(&mut writer, &challenge).await?;
-    let proof: Proof = receive(&mut reader).await?;
-    let is_proven = |secret: &&Vec<u8>| {
-        let expected = digest(secret, PROOF_OF_DIALER, &hello, &challenge, &[]);
-        proof.digests.iter().any(|shown| bool::from(expected.ct_eq(&**shown)))
-    };
+    let is_proven =
+        |secret: &&Vec<u8>| hello.proofs.iter().any(|proof| proves(proof, secret, PROOF_OF_DIALER, &binding));
     let secrets = me.secrets.get();
     let Some(secret) = secrets.all().find(is_proven) else {
         return Err(HelloError::Secret { claimed, has_none: !hello.has_secret });
@@ -418,9 +401,8 @@ async fn accept_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         Err(HelloError::NotTheNode { verdict, .. }) => verdict.clone(),
         _ => Verdict::Welcome,
     };
-    let listener = encode(&Listener { node: Id::new(me.node.0), start: Start::of(me), verdict })?;
-    let digest = digest(secret, PROOF_OF_LISTENER, &hello, &challenge, &listener);
-    send(&mut writer, &Welcome { listener, digest }).await?;
+    let (node, proof) = (Id::new(me.node.0), prove(secret, PROOF_OF_LISTENER, &binding));
+    send(&mut writer, &Welcome { version, node, start: Start::of(me), verdict, proof }).await?;
     if claimed == me.node {
         return Err(HelloError::Myself);
     }
@@ -430,26 +412,13 @@ async fn accept_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     }
     taken?;
     me.secrets.note_hello(&secrets.current, claimed, *secret == secrets.current);
-    let seals = seals(own, &hello.key, secret, &hello, &challenge)?;
     Ok(Connection {
         peer: claimed,
         start: Incarnation(hello.start.incarnation),
         bus_port: hello.start.bus_port,
-        reader: reader.for_kind(kind, seals.from_dialer),
-        writer: writer.for_kind(kind, seals.from_listener),
+        reader: reader.for_kind(kind),
+        writer: writer.for_kind(kind),
     })
-}
-
-/// The connection's keys.
-fn seals(
-    own: EphemeralKey,
-    theirs: &Key,
-    secret: &[u8],
-    hello: &Hello,
-    challenge: &Challenge,
-) -> Result<Seals, HelloError> {
-    let seals = Seals::derive_keys(own, theirs, secret, (&hello.key, &challenge.key));
-    seals.map_err(|_| HelloError::Malformed("the other node's key is none".to_owned()))
 }
 
 /// Checks that the node that answered is the expected one, and not this node itself.
@@ -470,62 +439,29 @@ fn check_start(me: &Identity, claimed: NodeId, start: &Start, ip: &str) -> Resul
     }
 }
 
-/// A side's proof: it covers everything that both sides said, in fields of fixed length.
-fn digest(secret: &[u8], role: &[u8], hello: &Hello, challenge: &Challenge, listener: &[u8]) -> Digest {
-    let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(secret) else { unreachable!("HMAC takes any key") };
-    mac.update(role);
-    mac.update(&hello.oldest_version.to_le_bytes());
-    mac.update(&hello.newest_version.to_le_bytes());
-    mac.update(&[hello.kind, u8::from(hello.has_secret), u8::from(hello.dialed.is_some())]);
-    mac.update(&*hello.node);
-    mac.update(&hello.dialed.map_or([0; 20], Id::into_array));
-    mac.update(&*hello.key);
-    mac.update(&challenge.version.to_le_bytes());
-    mac.update(&*challenge.key);
-    mac.update(&hello.start.bus_port.to_le_bytes());
-    mac.update(&hello.start.incarnation.to_le_bytes());
-    mac.update(&(hello.start.follows.len() as u64).to_le_bytes());
-    hello.start.follows.iter().for_each(|start| mac.update(&start.to_le_bytes()));
-    mac.update(listener);
-    Digest::new(mac.finalize().into_bytes().into())
+/// The proof that the side with this role knows the secret, in the TLS session with this channel binding.
+fn prove(secret: &[u8], role: &[u8], binding: &[u8; 32]) -> ByteBuf {
+    ByteBuf::from(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), &[role, binding].concat()).as_ref())
+}
+
+/// Whether `proof` is what [`prove`] makes. Compares in constant time.
+fn proves(proof: &[u8], secret: &[u8], role: &[u8], binding: &[u8; 32]) -> bool {
+    hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, secret), &[role, binding].concat(), proof).is_ok()
 }
 
 async fn send<W: AsyncWrite + Unpin>(
     writer: &mut FrameWriter<W>,
     message: &impl Serialize,
 ) -> Result<(), HelloError> {
-    writer.send(&encode(message)?).await.map_err(map_hang_up)
-}
-
-fn encode(message: &impl Serialize) -> Result<Vec<u8>, HelloError> {
-    rmp_serde::to_vec(message).map_err(|error| HelloError::Malformed(error.to_string()))
-}
-
-fn decode<M: DeserializeOwned>(bytes: &[u8]) -> Result<M, HelloError> {
-    rmp_serde::from_slice(bytes).map_err(|error| HelloError::Malformed(error.to_string()))
+    let body = rmp_serde::to_vec(message).map_err(|error| HelloError::Malformed(error.to_string()))?;
+    Ok(writer.send(&body).await?)
 }
 
 async fn receive<R: AsyncRead + Unpin, M: DeserializeOwned>(
     reader: &mut FrameReader<R>,
 ) -> Result<M, HelloError> {
-    let body = reader.next().await.map_err(map_hang_up)?.ok_or(HelloError::HungUp)?;
-    decode(&body)
-}
-
-/// A listener that closes a connection with unread bytes resets it. Here that means the same as a normal
-/// close.
-fn map_hang_up(error: FrameError) -> HelloError {
-    match error {
-        FrameError::Io(io)
-            if matches!(
-                io.kind(),
-                ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::ConnectionAborted
-            ) =>
-        {
-            HelloError::HungUp
-        }
-        other => other.into(),
-    }
+    let body = reader.next().await?.ok_or(HelloError::HungUp)?;
+    rmp_serde::from_slice(&body).map_err(|error| HelloError::Malformed(error.to_string()))
 }
 
 #[cfg(test)]

@@ -1,7 +1,11 @@
 //! The formats of all messages between nodes. Modules in layer order, lowest first.
 
-/// FORMAT: how frames are encrypted and bound to their connection.
-pub mod seal;
+/// The certificate of a node that has none from the operator.
+mod self_signed;
+/// Which certificate a node shows, and which ones it accepts.
+pub mod certificates;
+/// TLS on the two halves of a connection.
+pub mod tls;
 /// FORMAT: the frame around every message on the bus.
 pub mod frame;
 /// Reads and writes a connection as frames.

@@ -16,12 +16,11 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 
-use hmac::{Hmac, KeyInit, Mac};
 use holdfast_ids::NodeId;
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::platform::files;
 use parking_lot::Mutex;
-use sha2::Sha256;
+use ring::hmac;
 use tokio::sync::watch;
 
 const FILE: &str = "secrets";
@@ -97,11 +96,8 @@ pub fn secret_of_password(password: &str) -> Vec<u8> {
     if password.is_empty() {
         return Vec::new();
     }
-    let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(password.as_bytes()) else {
-        unreachable!("HMAC takes any key")
-    };
-    mac.update(OF_PASSWORD);
-    mac.finalize().into_bytes().iter().flat_map(|byte| format!("{byte:02x}").into_bytes()).collect()
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, password.as_bytes()), OF_PASSWORD);
+    tag.as_ref().iter().flat_map(|byte| format!("{byte:02x}").into_bytes()).collect()
 }
 
 fn read_file(metadata: &Path) -> io::Result<Vec<u8>> {

@@ -174,8 +174,7 @@ const OWN_LAYOUT: &str = "holdfast chooses its memory layouts itself";
 const NO_LAZY: &str = "huge collections are always freed by a thread of their own, all else at once";
 const STREAMED: &str = "the shard's log is streamed: no backlog, no RDB transfer";
 const CLUSTER_SECRET: &str = "nodes authenticate with cluster-secret";
-const BUS_ENCRYPTED: &str =
-    "what nodes say to each other is always encrypted; they prove cluster-secret, not certificates";
+const ONE_CERTIFICATE: &str = "a node shows tls-cert-file to other nodes, also when it dials them";
 const CIPHERS: &str = "all ciphers that are spoken are safe";
 const NO_RESUMPTION: &str = "no session is resumed, so every connection's certificate is checked";
 const EVICTION: &str = "eviction samples five keys and needs no tuning";
@@ -240,15 +239,15 @@ pub static DIRECTIVES: &[Directive] = &[
     integer("socket-mark-id", 0, u32::MAX as i64, "0").unsupported("connections are not marked"),
     row("tls-port", ValueKind::PortOrDistance, "0").fixed(),
     flag("tls-cluster", "no").fixed(),
-    flag("tls-replication", "no").fixed().not_needed(BUS_ENCRYPTED),
+    flag("tls-replication", "no").fixed(),
     text("tls-cert-file", "").fixed(),
     text("tls-key-file", "").fixed(),
     text("tls-key-file-pass", "")
         .secret()
         .unsupported("the key file must have no passphrase; only the node may read it"),
-    text("tls-client-cert-file", "").fixed().not_needed(BUS_ENCRYPTED),
-    text("tls-client-key-file", "").fixed().not_needed(BUS_ENCRYPTED),
-    text("tls-client-key-file-pass", "").secret().fixed().not_needed(BUS_ENCRYPTED),
+    text("tls-client-cert-file", "").unsupported(ONE_CERTIFICATE),
+    text("tls-client-key-file", "").unsupported(ONE_CERTIFICATE),
+    text("tls-client-key-file-pass", "").secret().unsupported(ONE_CERTIFICATE),
     text("tls-dh-params-file", "").fixed().not_needed("keys are agreed on over elliptic curves"),
     text("tls-ca-cert-file", "").fixed(),
     text("tls-ca-cert-dir", "").fixed(),

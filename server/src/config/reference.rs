@@ -65,7 +65,11 @@ const NOTES: &[(&str, &str)] = &[
     ("tls-protocols", "Older versions are refused."),
     (
         "tls-cluster",
-        "Redis: whether nodes speak TLS to each other, too; here they are always encrypted. All clients are sent to the same kind of port; Redis: to the kind they use.",
+        "Nodes always speak TLS to each other. Without an authority the start warns that their certificates are not checked; Redis does not start. All clients are sent to the same kind of port; Redis: to the kind they use.",
+    ),
+    (
+        "tls-replication",
+        "For all connections between nodes, which always speak TLS: [operations.md](operations.md#certificates-for-nodes).",
     ),
     ("maxclients", "Fewer where the process may open fewer files: 512 of them are left to the node itself."),
     (

@@ -337,7 +337,7 @@ settings! {
     tls_cert_file: String = "tls-cert-file",
     /// The certificate's private key, PEM.
     tls_key_file: String = "tls-key-file",
-    /// Authorities of clients' certificates, PEM.
+    /// Authorities of clients' and nodes' certificates, and their revocation lists, PEM.
     tls_ca_cert_file: String = "tls-ca-cert-file",
     /// Directory with more of them.
     tls_ca_cert_dir: String = "tls-ca-cert-dir",
@@ -347,8 +347,11 @@ settings! {
     tls_auth_clients_user: CertificateUser = "tls-auth-clients-user",
     /// Versions of TLS; empty for `TLSv1.2 TLSv1.3`.
     tls_protocols: Vec<String> = "tls-protocols",
-    /// Whether the cluster sends clients to `tls-port` instead of `port`.
+    /// Whether the cluster sends clients to `tls-port` instead of `port`. With an authority it includes
+    /// `tls-replication yes`.
     tls_cluster: bool = "tls-cluster",
+    /// Whether other nodes must show a certificate of the authorities, besides the secret.
+    tls_replication: bool = "tls-replication",
     /// Most connections that may wait to be accepted.
     tcp_backlog: u64 = "tcp-backlog",
     /// Seconds after which an idle client is disconnected; 0 for never.

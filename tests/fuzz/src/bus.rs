@@ -3,11 +3,12 @@
 use bytes::BytesMut;
 use holdfast_cluster::registry::Registry;
 use holdfast_ids::NodeId;
+use holdfast_replication::wire::certificates::Certificates;
 use holdfast_replication::wire::frame::{FrameCodec, FrameKind};
 use holdfast_replication::wire::log_stream::Message;
 use holdfast_replication::wire::metadata::{Answer, LoggedChange, PackedRegistry, Request};
 use holdfast_replication::wire::{
-    body, gossip as gossip_format, hello as hello_format, slot_transfer as transfer_format,
+    body, gossip as gossip_format, hello as hello_format, slot_transfer as transfer_format, tls,
 };
 use tokio::io::AsyncWriteExt;
 use tokio_util::codec::{Decoder, Encoder};
@@ -35,10 +36,11 @@ pub fn frame(input: &[u8]) {
     assert_eq!(read(input.len()), read(1), "a frame is the same however it arrives");
 }
 
-/// The first bytes on a connection, from a stranger who does not know the secret.
+/// The first bytes on a connection, from a stranger who does not know the secret: in place of the TLS
+/// handshake, and after it.
 pub fn hello(mut input: &[u8]) {
     let me = hello_format::Identity::new(NodeId([1; 20]), "secret");
-    let mut frames = BytesMut::new();
+    let (raw, mut frames) = (input, BytesMut::new());
     let mut codec = FrameCodec::new(FrameKind::Hello);
     while !input.is_empty() {
         let body = next_part(&mut input);
@@ -50,10 +52,21 @@ pub fn hello(mut input: &[u8]) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("a runtime can be made").block_on(async {
         let (near, mut far) = tokio::io::duplex(1 << 20);
-        far.write_all(&frames).await.expect("the other half is there");
+        far.write_all(raw).await.expect("the other half is there");
         far.shutdown().await.expect("the other half is there");
         let accepted = hello_format::accept(tokio::io::split(near), &me, "").await;
         assert!(accepted.is_err(), "a peer without the secret was accepted");
+
+        let (near, far) = tokio::io::duplex(1 << 20);
+        let stranger = async {
+            let halves = tls::dial(tokio::io::split(far), &Certificates::default()).await;
+            let (_reader, mut writer) = halves.expect("the handshake takes no secret");
+            // The node may have hung up already.
+            writer.write_all(&frames).await.ok();
+            writer.shutdown().await.ok();
+        };
+        let listener = async { hello_format::accept(tokio::io::split(near), &me, "").await.is_ok() };
+        assert!(!tokio::join!(stranger, listener).1, "a peer without the secret was accepted");
     });
 }
 

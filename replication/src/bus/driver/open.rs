@@ -60,8 +60,8 @@ impl Driver {
         let secrets = config.secrets.clone().with_earlier(store.directory()).map_err(of_secrets)?;
         let identity = Identity::new(store.node_id(), secrets);
         identity.secrets.keep(&metadata).map_err(of_secrets)?;
-        let bus_port = config.announced.address.bus_port;
-        let me = SharedIdentity::new(Identity { start, bus_port, ..identity });
+        let (bus_port, certificates) = (config.announced.address.bus_port, config.certificates.clone());
+        let me = SharedIdentity::new(Identity { start, bus_port, certificates, ..identity });
         let book = AddressBook::default();
         let group = open_group(&config, &store, &me, &book, &myself).await?;
         let group_state = group.watch();

@@ -44,6 +44,7 @@ async fn open_with(store: Arc<Store>, directory: tempfile::TempDir, node_timeout
         },
         zone: Zone::default(),
         secrets: Secrets::default(),
+        certificates: Default::default(),
         settings: Settings { node_timeout_ms, ..Settings::default() },
         on_view: |_| (),
     };

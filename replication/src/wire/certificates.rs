@@ -1,0 +1,276 @@
+//! Which certificate a node shows on the bus, and which ones it accepts. A certificate never makes a node:
+//! the hello demands the secret in any case.
+//!
+//! By default a node shows a certificate that its process has made, and accepts any. With the operator's
+//! authorities it accepts only certificates that they have signed and not revoked. Such a certificate must be
+//! valid for a server, also that of a dialer, so one that is issued only for clients does not count. Names are
+//! not compared, because nodes change their addresses.
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use rustls::client::Resumption;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::time_provider::TimeProvider;
+use rustls::version::TLS13;
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError,
+    PeerIncompatible, RootCertStore, ServerConfig, SignatureScheme,
+};
+use webpki::{
+    CertRevocationList, EndEntityCert, KeyUsage, OwnedCertRevocationList, RevocationOptionsBuilder,
+    UnknownStatusPolicy,
+};
+
+use crate::platform;
+use crate::wire::self_signed::self_signed;
+
+/// The name of the bus in ALPN.
+const PROTOCOL: &[u8] = b"holdfast-bus";
+
+/// The setup of nodes without a certificate of the operator.
+static SELF_SIGNED: LazyLock<Result<Arc<TlsSetup>, Error>> = LazyLock::new(|| {
+    let (certificate, key) = self_signed()?;
+    TlsSetup::new(vec![certificate], key, None).map(Arc::new)
+});
+
+/// The cryptography of all TLS connections.
+#[expect(
+    deprecated,
+    reason = "it has no post-quantum key exchange; the provider that has one needs cmake and takes three times as long to build"
+)]
+pub fn provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
+/// The operator's authorities, and the certificates that they have revoked.
+#[derive(Debug)]
+pub struct Authorities {
+    roots: RootCertStore,
+    revoked: Vec<CertRevocationList<'static>>,
+}
+
+impl Authorities {
+    /// Authorities with these certificates and revocation lists.
+    ///
+    /// # Errors
+    /// When there is no authority, or a list cannot be read.
+    pub fn new(roots: RootCertStore, lists: &[CertificateRevocationListDer<'_>]) -> Result<Self, String> {
+        if roots.is_empty() {
+            return Err("there is no certificate of an authority".to_owned());
+        }
+        let revoked = lists.iter().map(|list| OwnedCertRevocationList::from_der(list).map(Into::into));
+        let revoked = revoked.collect::<Result<_, _>>().map_err(|error| {
+            format!("a revocation list cannot be read ({error}): it needs version 2, with a CRL number")
+        })?;
+        Ok(Self { roots, revoked })
+    }
+}
+
+/// What one node shows and accepts, as rustls needs it.
+#[derive(Debug)]
+pub struct TlsSetup {
+    pub(super) dialer: Arc<ClientConfig>,
+    pub(super) listener: Arc<ServerConfig>,
+    check: Arc<PeerCheck>,
+}
+
+impl TlsSetup {
+    /// Shows `chain`. With `authorities`, other nodes must show a certificate of these.
+    ///
+    /// # Errors
+    /// When the certificate or the key cannot be used.
+    pub fn new(
+        chain: Vec<CertificateDer<'static>>,
+        key: PrivateKeyDer<'static>,
+        authorities: Option<Authorities>,
+    ) -> Result<Self, Error> {
+        let (provider, clock) = (Arc::new(provider()), Arc::new(PlatformClock));
+        let check =
+            Arc::new(PeerCheck { authorities, algorithms: provider.signature_verification_algorithms });
+        let mut dialer = ClientConfig::builder_with_details(provider.clone(), clock.clone())
+            .with_protocol_versions(&[&TLS13])?
+            .dangerous()
+            .with_custom_certificate_verifier(check.clone())
+            .with_client_auth_cert(chain.clone(), key.clone_key())?;
+        let mut listener = ServerConfig::builder_with_details(provider, clock)
+            .with_protocol_versions(&[&TLS13])?
+            .with_client_cert_verifier(check.clone())
+            .with_single_cert(chain, key)?;
+        (dialer.alpn_protocols, listener.alpn_protocols) = (vec![PROTOCOL.into()], vec![PROTOCOL.into()]);
+        // A resumed session would skip the check of the certificate.
+        (dialer.resumption, listener.send_tls13_tickets) = (Resumption::disabled(), 0);
+        Ok(Self { dialer: Arc::new(dialer), listener: Arc::new(listener), check })
+    }
+
+    /// Checks the certificates that a node has shown, its own first.
+    ///
+    /// # Errors
+    /// Why they are not accepted at this time.
+    pub fn check(&self, chain: &[CertificateDer<'_>], time: UnixTime) -> Result<(), Error> {
+        match chain.split_first() {
+            Some((own, intermediates)) => self.check.check(own, intermediates, time),
+            None if self.check.authorities.is_some() => Err(Error::NoCertificatesPresented),
+            None => Ok(()),
+        }
+    }
+}
+
+/// A node's [`TlsSetup`], shared by all its connections. The default has no certificate of the operator.
+#[derive(Clone, Debug, Default)]
+pub struct Certificates(Option<Arc<ArcSwap<TlsSetup>>>);
+
+impl Certificates {
+    /// Follows `setup`. When that is replaced, open connections check their peers again.
+    pub fn following(setup: Arc<ArcSwap<TlsSetup>>) -> Self {
+        Self(Some(setup))
+    }
+
+    /// The setup for a connection that begins now.
+    pub(super) fn current(&self) -> Result<Arc<TlsSetup>, Error> {
+        self.0.as_ref().map_or_else(|| SELF_SIGNED.clone(), |setup| Ok(setup.load_full()))
+    }
+
+    /// The setup that has replaced `known`, if one has.
+    pub(super) fn newer_than(&self, known: &Arc<TlsSetup>) -> Option<Arc<TlsSetup>> {
+        let current = self.0.as_ref()?.load();
+        (!Arc::ptr_eq(&current, known)).then(|| Arc::clone(&current))
+    }
+}
+
+/// The time by the platform's clock, which a simulation replaces.
+pub fn now() -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_millis(platform::wall_clock_ms()))
+}
+
+#[derive(Debug)]
+struct PlatformClock;
+
+impl TimeProvider for PlatformClock {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(now())
+    }
+}
+
+/// Checks the other node's certificate, in the same way for dialers and listeners.
+#[derive(Debug)]
+struct PeerCheck {
+    authorities: Option<Authorities>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl PeerCheck {
+    fn check(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        time: UnixTime,
+    ) -> Result<(), Error> {
+        let Some(Authorities { roots, revoked }) = &self.authorities else { return Ok(()) };
+        let certificate = EndEntityCert::try_from(certificate).map_err(refusal)?;
+        let verify = |lists: &[&CertRevocationList<'_>]| {
+            // An authority need not have a list.
+            let revocation = RevocationOptionsBuilder::new(lists)
+                .ok()
+                .map(|options| options.with_status_policy(UnknownStatusPolicy::Allow).build());
+            let (algorithms, usage) = (self.algorithms.all, KeyUsage::server_auth());
+            certificate
+                .verify_for_usage(algorithms, &roots.roots, intermediates, time, usage, revocation, None)
+                .map(drop)
+                .map_err(refusal)
+        };
+        verify(&[])?;
+        // One by one, because webpki reads only the first list of each authority.
+        revoked.iter().try_for_each(|list| verify(&[list]))
+    }
+}
+
+/// The error decides which alert the other node gets.
+fn refusal(error: webpki::Error) -> Error {
+    Error::InvalidCertificate(match error {
+        webpki::Error::CertRevoked => CertificateError::Revoked,
+        webpki::Error::UnknownIssuer => CertificateError::UnknownIssuer,
+        webpki::Error::CertExpired { .. } => CertificateError::Expired,
+        other => CertificateError::Other(OtherError(Arc::new(other))),
+    })
+}
+
+impl ServerCertVerifier for PeerCheck {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.check(certificate, intermediates, now).map(|()| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(PeerIncompatible::Tls12NotOfferedOrEnabled.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+impl ClientCertVerifier for PeerCheck {
+    fn offer_client_auth(&self) -> bool {
+        self.authorities.is_some()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.check(certificate, intermediates, now).map(|()| ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(PeerIncompatible::Tls12NotOfferedOrEnabled.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,257 @@
+//! TLS 1.3 on the two halves of a connection. rustls does all of the protocol; this module moves its bytes.
+//!
+//! The halves stay apart, unlike those of tokio-rustls: a connection can move to another runtime, and either
+//! half can be dropped alone. Each write becomes one system call, and one record if it fits into one.
+//!
+//! No `close_notify` is sent or demanded. Frames carry their length, and no message means anything by being
+//! the last one.
+
+use std::io::{self, BufRead, ErrorKind, Write};
+use std::net::Ipv4Addr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, BytesMut};
+use parking_lot::Mutex;
+use rustls::pki_types::UnixTime;
+use rustls::{ClientConnection, Connection, ServerConnection};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+
+use crate::wire::certificates::{self, Certificates, TlsSetup};
+
+/// The first size of the buffer for reading. It doubles while reads fill it, so only busy connections have a
+/// large one.
+const READ_BYTES_MIN: usize = 2 << 10;
+/// At most this many bytes are read or encrypted at a time.
+const CHUNK_BYTES_MAX: usize = 256 << 10;
+
+/// The halves of a connection whose TLS handshake is done.
+pub type Halves<R, W> = (TlsReader<R>, TlsWriter<W>);
+
+/// The dialer's side of the handshake. Its last message leaves with the first write.
+///
+/// # Errors
+/// When the connection fails. [`ErrorKind::InvalidData`] contains a [`rustls::Error`].
+pub async fn dial<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+    socket: (R, W),
+    certificates: &Certificates,
+) -> io::Result<Halves<R, W>> {
+    let setup = certificates.current().map_err(invalid)?;
+    // For an address no name is sent.
+    let tls = ClientConnection::new(setup.dialer.clone(), Ipv4Addr::UNSPECIFIED.into()).map_err(invalid)?;
+    handshake(socket, Session::new(tls.into(), certificates, setup)).await
+}
+
+/// The listener's side of the handshake.
+///
+/// # Errors
+/// As [`dial`].
+pub async fn accept<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+    socket: (R, W),
+    certificates: &Certificates,
+) -> io::Result<Halves<R, W>> {
+    let setup = certificates.current().map_err(invalid)?;
+    let tls = ServerConnection::new(setup.listener.clone()).map_err(invalid)?;
+    handshake(socket, Session::new(tls.into(), certificates, setup)).await
+}
+
+async fn handshake<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+    (input, output): (R, W),
+    session: Session,
+) -> io::Result<Halves<R, W>> {
+    let session = Arc::new(Mutex::new(session));
+    let encrypted = BytesMut::with_capacity(READ_BYTES_MIN);
+    let mut reader = TlsReader { socket: input, session: session.clone(), encrypted, room: READ_BYTES_MIN };
+    let mut writer = TlsWriter { socket: output, session: session.clone(), encrypted: Vec::new(), sent: 0 };
+    while session.lock().tls.is_handshaking() {
+        writer.send_own_messages().await?;
+        if reader.encrypted.is_empty() && std::future::poll_fn(|cx| reader.poll_socket(cx)).await? == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        let processed = session.lock().process(&mut reader.encrypted);
+        if let Err(error) = processed {
+            // The alert tells the other side why, if it still reads.
+            writer.send_own_messages().await.ok();
+            return Err(error);
+        }
+    }
+    Ok((reader, writer))
+}
+
+fn invalid(error: rustls::Error) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, error)
+}
+
+/// What both halves share.
+#[derive(Debug)]
+struct Session {
+    tls: Connection,
+    certificates: Certificates,
+    /// The setup that has accepted the peer's certificate last.
+    accepted_by: Arc<TlsSetup>,
+    began: UnixTime,
+}
+
+impl Session {
+    fn new(mut tls: Connection, certificates: &Certificates, accepted_by: Arc<TlsSetup>) -> Self {
+        // The writer takes all records out at once, and has a limit of its own.
+        tls.set_buffer_limit(None);
+        Self { tls, certificates: certificates.clone(), accepted_by, began: certificates::now() }
+    }
+
+    /// Fails once the peer's certificate is revoked, or its authority removed. The connection outlasts the
+    /// certificate's end, so that a renewal interrupts nothing.
+    fn check_peer(&mut self) -> io::Result<()> {
+        if let Some(setup) = self.certificates.newer_than(&self.accepted_by) {
+            setup.check(self.tls.peer_certificates().unwrap_or_default(), self.began).map_err(invalid)?;
+            self.accepted_by = setup;
+        }
+        Ok(())
+    }
+
+    /// Gives rustls the beginning of `encrypted`, which must not be empty.
+    fn process(&mut self, encrypted: &mut BytesMut) -> io::Result<()> {
+        match self.tls.read_tls(&mut &encrypted[..])? {
+            0 => return Err(ErrorKind::UnexpectedEof.into()),
+            taken => encrypted.advance(taken),
+        }
+        self.tls.process_new_packets().map(drop).map_err(invalid)
+    }
+
+    fn take_records(&mut self, encrypted: &mut Vec<u8>) -> io::Result<()> {
+        while self.tls.wants_write() {
+            self.tls.write_tls(encrypted)?;
+        }
+        Ok(())
+    }
+}
+
+/// The receiving half.
+#[derive(Debug)]
+pub struct TlsReader<R> {
+    socket: R,
+    session: Arc<Mutex<Session>>,
+    /// Read from the socket, and not given to rustls yet.
+    encrypted: BytesMut,
+    /// Bytes that the next read of the socket has room for.
+    room: usize,
+}
+
+impl<R: AsyncRead + Unpin> TlsReader<R> {
+    /// The connection's `tls-exporter` (RFC 9266): a value that both ends have, and no other connection.
+    ///
+    /// # Errors
+    /// When the session has failed.
+    pub fn channel_binding(&self) -> io::Result<[u8; 32]> {
+        let session = self.session.lock();
+        session.tls.export_keying_material([0; 32], b"EXPORTER-Channel-Binding", Some(&[])).map_err(invalid)
+    }
+
+    /// Takes the socket out. Returns it with a function that makes the reader again from its replacement.
+    pub fn into_parts(self) -> (R, impl FnOnce(R) -> Self) {
+        let Self { socket, session, encrypted, room } = self;
+        (socket, move |socket| Self { socket, session, encrypted, room })
+    }
+
+    fn poll_socket(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        self.encrypted.reserve(self.room);
+        let count = ready!(pin!(self.socket.read_buf(&mut self.encrypted)).poll(cx))?;
+        if count >= self.room {
+            self.room = (2 * self.room).min(CHUNK_BYTES_MAX);
+        }
+        Poll::Ready(Ok(count))
+    }
+}
+
+impl<R: AsyncRead + Unpin> AsyncRead for TlsReader<R> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        loop {
+            let mut session = this.session.lock();
+            session.check_peer()?;
+            let mut plain = session.tls.reader();
+            match plain.fill_buf() {
+                Ok(bytes) => {
+                    let count = bytes.len().min(out.remaining());
+                    out.put_slice(&bytes[..count]);
+                    plain.consume(count);
+                    return Poll::Ready(Ok(()));
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                Err(error) => return Poll::Ready(Err(error)),
+            }
+            if !this.encrypted.is_empty() {
+                session.process(&mut this.encrypted)?;
+                continue;
+            }
+            drop(session);
+            if ready!(this.poll_socket(cx))? == 0 {
+                return Poll::Ready(Ok(()));
+            }
+        }
+    }
+}
+
+/// The sending half. What was written last reaches the socket only with a flush.
+#[derive(Debug)]
+pub struct TlsWriter<W> {
+    socket: W,
+    session: Arc<Mutex<Session>>,
+    /// Records for the socket, which has taken the first `sent` bytes of them.
+    encrypted: Vec<u8>,
+    sent: usize,
+}
+
+impl<W: AsyncWrite + Unpin> TlsWriter<W> {
+    /// The socket below TLS.
+    pub fn socket(&self) -> &W {
+        &self.socket
+    }
+
+    /// Takes the socket out. Returns it with a function that makes the writer again from its replacement.
+    pub fn into_parts(self) -> (W, impl FnOnce(W) -> Self) {
+        let Self { socket, session, encrypted, sent } = self;
+        (socket, move |socket| Self { socket, session, encrypted, sent })
+    }
+
+    /// Sends what rustls itself has to say.
+    async fn send_own_messages(&mut self) -> io::Result<()> {
+        self.session.lock().take_records(&mut self.encrypted)?;
+        self.flush().await
+    }
+
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.sent < self.encrypted.len() {
+            match ready!(Pin::new(&mut self.socket).poll_write(cx, &self.encrypted[self.sent..]))? {
+                0 => return Poll::Ready(Err(ErrorKind::WriteZero.into())),
+                count => self.sent += count,
+            }
+        }
+        self.encrypted.clear();
+        self.sent = 0;
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<W: AsyncWrite + Unpin> AsyncWrite for TlsWriter<W> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        ready!(this.poll_send(cx))?;
+        let mut session = this.session.lock();
+        session.check_peer()?;
+        let count = session.tls.writer().write(&bytes[..bytes.len().min(CHUNK_BYTES_MAX)])?;
+        session.take_records(&mut this.encrypted)?;
+        Poll::Ready(Ok(count))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // A socket has no buffer of its own to flush.
+        self.poll_send(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_send(cx))?;
+        Pin::new(&mut self.socket).poll_shutdown(cx)
+    }
+}
