@@ -17,7 +17,6 @@ use holdfast_cluster::slot_orders::{SlotOrders, SlotRequest};
 use holdfast_cluster::stored_users::UsersChange;
 use holdfast_cluster::view::{Routes, View};
 use holdfast_ids::{NodeId, SlotId, SlotRange};
-use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::repair::sources::ByteSource;
 use tokio::sync::watch;
 
@@ -35,7 +34,6 @@ use crate::status::replication::{CatchUps, MasterLink, ReplicaInfo, SyncState};
 use crate::stream::replicas::Replicas;
 use crate::wire::frame::FrameKind;
 use crate::wire::published::Published;
-use crate::wire::secrets::Secrets;
 
 /// CLUSTER FAILOVER answers after this time at the latest.
 const FAILOVER_PATIENCE_MS: u64 = 10_000;
@@ -183,21 +181,6 @@ impl Handle {
         let view = self.view();
         let others = view.nodes.iter().filter(|node| !node.myself).map(|node| node.record.id);
         cluster.me.identity().secrets.count_uninformed(others)
-    }
-
-    /// CONFIG SET requirepass: without `cluster-secret` the nodes of a cluster prove their password to each
-    /// other.
-    pub fn follow_password(&self, secrets: Secrets, directory: &DataDir) {
-        let Some(cluster) = &self.cluster else { return };
-        let shared = cluster.me.identity().secrets;
-        if shared.follow_password(secrets)
-            && let Err(error) = shared.keep(&directory.metadata())
-        {
-            tracing::error!(
-                %error,
-                "the secret of the old password cannot be kept in the data directory: do not restart this node before all others have the new password"
-            );
-        }
     }
 
     /// The nodes whose votes count in the metadata group. They follow the registry's voters a moment later.

@@ -63,9 +63,8 @@ pub struct StandaloneConfig {
     pub master: Option<SocketAddr>,
 }
 
-/// Added to errors when this node has no secret and its master is on another machine.
-const NO_SECRET: &str = "This node has no secret, and a master without one lets only replicas on its own machine follow. Set requirepass, or \
-     cluster-secret, to the same value on both";
+/// Why a node without a secret follows no master.
+const NO_SECRET: &str = "this node has no cluster-secret. Set it to the same value on the master and on its replicas, and restart them";
 
 /// Replication of a node without a cluster.
 #[derive(Clone)]
@@ -81,15 +80,6 @@ pub struct Standalone {
 }
 
 impl Standalone {
-    /// Sets the secrets after a change of the password: only replicas that know the new one get the log from
-    /// now on. If the password was removed the old secret stays in use, because the port may be reachable
-    /// from other machines.
-    pub fn set_secrets(&self, secrets: Secrets) {
-        if !secrets.current.is_empty() {
-            self.me.set_secrets(secrets);
-        }
-    }
-
     /// REPLICAOF host port; `master` has the port of the master's clients. No write begins after this: it
     /// would be acknowledged and then thrown away.
     pub fn follow(&self, master: SocketAddr) {
@@ -522,12 +512,12 @@ async fn ask_master(me: &Identity, master: SocketAddr, fence: Epoch) -> Result<M
         .checked_add(STREAM_PORT_OFFSET)
         .ok_or("its port leaves no room for the log stream's")?;
     let address = SocketAddr::new(master.ip(), port);
-    let (connection, _) = connect(me, address, FrameKind::LogStream, None).await.map_err(|error| {
-        match me.secrets.get().current.is_empty() && !master.ip().is_loopback() {
-            true => format!("{error}. {NO_SECRET}"),
-            false => error.to_string(),
-        }
-    })?;
+    if !me.secrets.has_cluster_secret() {
+        return Err(NO_SECRET.to_owned());
+    }
+    let connected = connect(me, address, FrameKind::LogStream, None).await;
+    let (connection, _) =
+        connected.map_err(|error| format!("{error}. The master needs this node's cluster-secret"))?;
     let BusConnection { peer, mut reader, mut writer, .. } = connection;
     let question = Message::AskLead { fence: fence.0 }.encode().map_err(|error| error.to_string())?;
     writer.send(&question).await.map_err(|error| error.to_string())?;

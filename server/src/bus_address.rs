@@ -12,23 +12,14 @@ const LOOPBACK: [&str; 2] = ["127.0.0.1", "-::1"];
 const MAKE_ONE: &str = "Without one the bus listens on this machine alone. For a cluster of several machines make a secret with `openssl rand -hex 32` \
      and give it to every node, in its configuration file: cluster-secret SECRET";
 
-/// Addresses to listen on, as [`listener::bind`](crate::listener::bind) takes them.
-#[derive(PartialEq, Eq, Debug)]
-pub struct BusAddresses {
-    /// The addresses.
-    pub listen: Vec<String>,
-    /// `bind` names more than this machine, but the bus listens on this machine only.
-    pub is_closed: bool,
-}
-
 /// The addresses for the bus of a cluster node: those for clients, or without `cluster-secret` this machine
 /// only.
 ///
 /// # Errors
 /// When the configuration names an address of this node for other machines, but no secret.
-pub fn of_cluster_node(config: &Config) -> Result<BusAddresses, String> {
+pub fn of_cluster_node(config: &Config) -> Result<Vec<String>, String> {
     if !config.cluster_secret.is_empty() {
-        return Ok(BusAddresses { listen: config.bind.clone(), is_closed: false });
+        return Ok(config.bind.clone());
     }
     check_announced(config, &config.cluster_announce_ip)?;
     if let Some(host) = config.bind.iter().find(|host| !is_wildcard(host) && !is_loopback(host)) {
@@ -36,15 +27,11 @@ pub fn of_cluster_node(config: &Config) -> Result<BusAddresses, String> {
             "bind {host} is refused for a cluster node: there is no cluster-secret. {MAKE_ONE}"
         ));
     }
-    let is_closed = config.bind.iter().any(|host| is_wildcard(host));
-    let listen = match is_closed {
-        true => LOOPBACK.map(str::to_owned).to_vec(),
-        false => config.bind.clone(),
-    };
-    if is_closed {
-        tracing::warn!("there is no cluster-secret. {MAKE_ONE}");
+    if !config.bind.iter().any(|host| is_wildcard(host)) {
+        return Ok(config.bind.clone());
     }
-    Ok(BusAddresses { listen, is_closed })
+    tracing::warn!("there is no cluster-secret. {MAKE_ONE}");
+    Ok(LOOPBACK.map(str::to_owned).to_vec())
 }
 
 /// Checks that other machines are not sent to a bus that listens on this machine only.
@@ -58,16 +45,6 @@ pub fn check_announced(config: &Config, host: &str) -> Result<(), String> {
             Err(format!("cluster-announce-ip {host} is refused: there is no cluster-secret. {MAKE_ONE}"))
         }
     }
-}
-
-/// The addresses for replicas of a node without a cluster: those for clients, or without a secret this
-/// machine only.
-pub fn of_standalone_node(config: &Config, has_secret: bool) -> BusAddresses {
-    if has_secret {
-        return BusAddresses { listen: config.bind.clone(), is_closed: false };
-    }
-    let is_closed = !config.bind.iter().all(|host| is_loopback(host));
-    BusAddresses { listen: LOOPBACK.map(str::to_owned).to_vec(), is_closed }
 }
 
 /// An address without the `-` that marks it as optional.
@@ -97,16 +74,15 @@ mod tests {
         }
     }
 
-    fn all_are_loopback(addresses: &BusAddresses) -> bool {
-        !addresses.listen.is_empty() && addresses.listen.iter().all(|address| is_loopback(address))
+    fn all_are_loopback(addresses: &[String]) -> bool {
+        !addresses.is_empty() && addresses.iter().all(|address| is_loopback(address))
     }
 
     #[test]
     fn with_a_secret_the_bus_listens_where_clients_are_served() {
         for bind in ["* -::*", "192.0.2.11 127.0.0.1"] {
             let config = config(bind, "s");
-            assert_eq!(of_cluster_node(&config).unwrap().listen, config.bind);
-            assert_eq!(of_standalone_node(&config, true).listen, config.bind);
+            assert_eq!(of_cluster_node(&config).unwrap(), config.bind);
         }
     }
 
@@ -122,10 +98,7 @@ mod tests {
         ] {
             let addresses = of_cluster_node(&config(bind, "")).unwrap();
             assert!(all_are_loopback(&addresses), "{bind}: {addresses:?}");
-            assert_eq!(addresses.is_closed, is_closed, "{bind}");
-        }
-        for bind in ["* -::*", "192.0.2.11", "localhost", "127.0.0.1"] {
-            assert!(all_are_loopback(&of_standalone_node(&config(bind, ""), false)), "{bind}");
+            assert_eq!(addresses == LOOPBACK, is_closed, "{bind}");
         }
     }
 

@@ -2,17 +2,21 @@
 //! node runs, and secrets.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use holdfast_cluster::Settings;
 use holdfast_cluster::change::NodeAddress;
 use holdfast_replication::Announced;
-use holdfast_replication::wire::secrets::Secrets;
+use holdfast_replication::wire::secrets::{JoinPassword, Secrets};
 
-use crate::config::{Config, WriteAck, host_and_port};
+use crate::config::{Config, SharedConfig, WriteAck, host_and_port};
 use crate::platform::sabotage::{self, Switch};
+use crate::users::{Users, hash_of};
 
 /// The bus's port is this much above the clients' port (Redis Cluster specification, "The Cluster bus").
 const BUS_PORT_OFFSET: u16 = 10_000;
+/// As `cluster-secret-previous`: there was no secret.
+const NO_SECRET: &str = "none";
 
 /// The port of the bus.
 ///
@@ -99,34 +103,27 @@ pub fn core_settings(config: &Config) -> Settings {
     }
 }
 
-/// The secrets with which cluster nodes prove to each other that they belong together. A password takes the
-/// place of a missing `cluster-secret`, so that a user of this machine who does not know it cannot join.
-pub fn bus_secrets(config: &Config) -> Secrets {
+/// The secrets with which cluster nodes prove to each other that they belong together.
+pub fn bus_secrets(config: &SharedConfig, users: &Arc<Users>) -> Secrets {
+    let (snapshot, config, users) = (config.snapshot().clone(), config.shared(), users.clone());
+    let join_password: JoinPassword = Arc::new(move || join_password(&config.load(), &users));
+    let is_or_was_without =
+        snapshot.cluster_secret.is_empty() || snapshot.cluster_secret_previous == NO_SECRET;
+    Secrets { join_password: is_or_was_without.then_some(join_password), ..configured_secrets(&snapshot) }
+}
+
+/// `cluster-secret` and `cluster-secret-previous`. Without a cluster nothing takes their place.
+pub fn configured_secrets(config: &Config) -> Secrets {
+    let secret = |text: &String| (!text.is_empty()).then(|| text.as_bytes().to_vec());
+    let previous = secret(&config.cluster_secret_previous).filter(|it| it != NO_SECRET.as_bytes());
+    Secrets { current: secret(&config.cluster_secret), previous, join_password: None }
+}
+
+/// The password that lets a node join a cluster without `cluster-secret`. A node may do everything, so the
+/// password counts only while it gives a client all rights, too.
+fn join_password(config: &Config, users: &Users) -> Option<String> {
     // Files from Redis have both. After `requirepass` was changed, the old password must not open the bus.
     let password = if config.requirepass.is_empty() { &config.masterauth } else { &config.requirepass };
-    let without = Secrets::of_password(password);
-    let previous = previous_secret(config, &without.current);
-    match config.cluster_secret.is_empty() {
-        true => Secrets { previous, ..without },
-        false => Secrets { previous, ..config.cluster_secret.clone().into() },
-    }
-}
-
-/// The secrets for replication without a cluster. A password takes the place of a missing `cluster-secret`.
-pub fn secrets_without_cluster(config: &Config) -> Secrets {
-    let secret = if config.cluster_secret.is_empty() { password(config) } else { &config.cluster_secret };
-    Secrets { previous: previous_secret(config, &[]), ..secret.into() }
-}
-
-fn password(config: &Config) -> &str {
-    if config.masterauth.is_empty() { &config.requirepass } else { &config.masterauth }
-}
-
-/// `cluster-secret-previous`. `none` stands for what a node without `cluster-secret` has.
-fn previous_secret(config: &Config, without: &[u8]) -> Vec<Vec<u8>> {
-    match config.cluster_secret_previous.as_str() {
-        "" => Vec::new(),
-        "none" => vec![without.to_vec()],
-        previous => vec![previous.into()],
-    }
+    let user = users.table().default_user().clone();
+    (user.has_all_rights() && user.accepts(&hash_of(password.as_bytes()))).then(|| password.clone())
 }

@@ -63,7 +63,11 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     let listeners = listener::bind(&snapshot.bind, snapshot.port, 0, "port")?;
     let parts = BusParts::new(Users::of_files(&config)?, &store);
     let (sender, accepted) = mpsc::unbounded_channel();
-    let bus = start::bus_config(&snapshot, Default::default())?;
+    let bus = start::bus_config(
+        &snapshot,
+        crate::bus_settings::bus_secrets(&config, &parts.users),
+        Default::default(),
+    )?;
     let callbacks = start::server_callbacks(&parts, &config, vec![sender.clone()], Arc::default());
     let cluster = holdfast_replication::bus::start_task(bus, store.clone(), callbacks)
         .await

@@ -11,6 +11,7 @@ use holdfast_replication::bus::HoldWrites;
 use holdfast_replication::standalone::STREAM_PORT_OFFSET;
 use holdfast_replication::wire::certificates::Certificates;
 use holdfast_replication::wire::frame::FrameKind;
+use holdfast_replication::wire::secrets::Secrets;
 use holdfast_replication::{BusConfig, ServerCallbacks, StandaloneConfig, start_standalone};
 use holdfast_storage::checkpoint::manifest::ManifestError;
 use holdfast_storage::log::{LogConfig, OpenError};
@@ -102,7 +103,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     let watched = watch(&snapshot)?;
     let tls = Tls::of(&snapshot)?;
     let certificates = tls.as_ref().map(Tls::of_bus).unwrap_or_default();
-    let (store, restart) = open_store(&snapshot, &certificates)
+    let (store, restart) = open_store(&snapshot, &bus_settings::bus_secrets(&config, &users), &certificates)
         .map_err(|error| refusal_text(Path::new(&snapshot.dir), &error))?;
     if let Some(why) = &restart.recovery.torn {
         // Usual after a crash: the files of the log are used again, and have old records behind the new ones.
@@ -179,7 +180,11 @@ fn refusal_text(root: &Path, error: &StoreError) -> String {
 
 /// Opens the data. If they are damaged, another member of the shard can help in a cluster. Without a cluster
 /// the node does not start.
-fn open_store(config: &Config, certificates: &Certificates) -> Result<(Arc<Store>, Restart), StoreError> {
+fn open_store(
+    config: &Config,
+    secrets: &Secrets,
+    certificates: &Certificates,
+) -> Result<(Arc<Store>, Restart), StoreError> {
     let (root, store_config) = (Path::new(&config.dir), store_config(config));
     if !config.cluster_enabled {
         return Store::open(root, store_config);
@@ -187,7 +192,7 @@ fn open_store(config: &Config, certificates: &Certificates) -> Result<(Arc<Store
     holdfast_replication::repair::at_start::open_store(
         root,
         &store_config,
-        &bus_settings::bus_secrets(config),
+        secrets,
         certificates,
         &systemd::notify_waiting,
     )
@@ -260,7 +265,7 @@ fn serve(
         if !snapshot.replicaof.is_empty() {
             return Err("replicaof directive not allowed in cluster mode: use CLUSTER REPLICATE".into());
         }
-        let bus = bus_config(snapshot, certificates)?;
+        let bus = bus_config(snapshot, bus_settings::bus_secrets(&config, &parts.users), certificates)?;
         let callbacks = server_callbacks(&parts, &config, senders.clone(), shown.clone());
         let handle = holdfast_replication::start(bus, store.clone(), callbacks);
         cluster = Some(handle.map_err(|error| error.to_string())?);
@@ -321,43 +326,46 @@ fn serve(
 }
 
 /// The settings with which this node takes part in its cluster.
-pub(crate) fn bus_config(config: &Config, certificates: Certificates) -> Result<BusConfig, String> {
+pub(crate) fn bus_config(
+    config: &Config,
+    secrets: Secrets,
+    certificates: Certificates,
+) -> Result<BusConfig, String> {
     let bus_port = bus_settings::bus_port(config)?;
     Ok(BusConfig {
         on_view: logging::names::update,
         listeners: listener::bind(
-            &bus_address::of_cluster_node(config)?.listen,
+            &bus_address::of_cluster_node(config)?,
             bus_port,
             BUS_BACKLOG,
             "cluster-port",
         )?,
         announced: bus_settings::announced(config, bus_port),
         zone: Zone(config.cluster_zone.clone()),
-        secrets: bus_settings::bus_secrets(config),
+        secrets,
         certificates,
         settings: bus_settings::core_settings(config),
     })
 }
 
-/// The settings for replication without a cluster. Without a secret only replicas on this machine are let in.
+/// The settings for replication without a cluster. Without `cluster-secret` there is none.
 pub(crate) fn standalone_config(
     config: &Config,
     certificates: Certificates,
 ) -> Result<StandaloneConfig, String> {
-    let secrets = bus_settings::secrets_without_cluster(config);
-    let addresses = bus_address::of_standalone_node(config, !secrets.current.is_empty());
-    if addresses.is_closed {
-        tracing::info!(
-            "only replicas on this machine can follow this node: it has no secret. For replicas on other machines set requirepass, or \
-             cluster-secret, to the same value on both sides"
-        );
-    }
+    let secrets = bus_settings::configured_secrets(config);
     let port = match config.cluster_port {
         0 => config.any_port().checked_add(STREAM_PORT_OFFSET).filter(|_| config.any_port() > 0),
         port => Some(port),
     };
     let listeners = match port {
-        Some(port) => listener::bind(&addresses.listen, port, BUS_BACKLOG, "cluster-port"),
+        _ if secrets.current.is_none() => {
+            tracing::info!(
+                "no holdfast node can follow this one: for that, set the same cluster-secret on both"
+            );
+            Ok(Vec::new())
+        }
+        Some(port) => listener::bind(&config.bind, port, BUS_BACKLOG, "cluster-port"),
         None => Err(format!("port {} leaves no room for it", config.any_port())),
     };
     let listeners = listeners.unwrap_or_else(|error| {

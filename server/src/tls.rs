@@ -271,7 +271,8 @@ impl Files {
         roots
     }
 
-    /// The revocation lists among the authorities' certificates. A broken one is an error: it would revoke nothing.
+    /// The revocation lists among the authorities' certificates. A broken one is an error: it would revoke
+    /// nothing.
     fn revocation_lists(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
         let has_list = |file: &&Vec<u8>| memchr::memmem::find(file, b"X509 CRL-----").is_some();
         let files = self.authorities.iter().filter(has_list);

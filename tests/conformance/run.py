@@ -71,7 +71,7 @@ case $1 in --*) exec '{binary}' server "$@";; esac
 file=$1; shift
 sed -i '/^unixsocket/d' "$file"
 echo " PID: $$"
-exec '{binary}' server "$file" --io-threads 1 --users-from-file yes "$@"
+exec '{binary}' server "$file" --io-threads 1 --users-from-file yes --cluster-secret of-this-suite "$@"
 """
 
 

@@ -153,6 +153,24 @@ fn a_revoked_node_loses_its_open_connections_and_the_others_go_on() {
 }
 
 #[test]
+fn a_revocation_list_counts_for_clients_too() {
+    let (files, tls_port) = (certificates(), free_port().to_string());
+    let mut cluster = ClusterUnderTest::stopped_nodes(SUITE, "clients", 1, &USUAL);
+    start(&mut cluster, 0, &with_certificate(&files, "0"), &["--tls-port", &tls_port]);
+    let is_served = || {
+        let login = ["--tls", "--cacert", "ca.crt", "--cert", "client.crt", "--key", "client.key"];
+        let mut ping = Command::new("redis-cli");
+        let output = ping.args(login).args(["-p", &tls_port, "PING"]).current_dir(files.path()).output();
+        text_of(&output.expect("redis-cli is installed")).contains("PONG")
+    };
+    assert!(is_served());
+    let script = "ca() { openssl ca -config ca.conf -cert ca.crt -keyfile ca.key \"$@\"; }
+        ca -revoke client.crt; ca -gencrl -out new.crl; cat new.crl >> trusted.pem";
+    shell(files.path(), script);
+    cluster.wait_until("the client to be refused", PATIENCE, || is_served().then(String::new));
+}
+
+#[test]
 fn tls_cluster_checks_certificates_if_there_is_an_authority_and_else_says_that_it_does_not() {
     let files = certificates();
     let mut cluster = ClusterUnderTest::stopped_nodes(SUITE, "tls-cluster", 3, &USUAL);

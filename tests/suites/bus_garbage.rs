@@ -218,9 +218,7 @@ fn without_a_secret_the_bus_listens_on_loopback_only() {
     for (name, options, is_open) in [
         ("cluster", &["--cluster-enabled", "yes"][..], false),
         ("cluster with a secret", &["--cluster-enabled", "yes", "--cluster-secret", "s"], true),
-        ("no cluster", &[], false),
-        ("no cluster, unprotected", &["--protected-mode", "no"], false),
-        ("no cluster, with a password", &["--requirepass", "s"], true),
+        ("no cluster, with a secret", &["--cluster-secret", "s"], true),
     ] {
         let options = [&["--wal-segment-size", "1mb", "--bind", "*"], options].concat();
         let node = Node::started(SUITE.binary, &directory.path().join(name), &options);
@@ -328,12 +326,6 @@ fn without_a_cluster_secret_the_password_guards_the_bus_and_can_be_changed_on_on
                 (!is_well).then_some(text)
             });
         }
-        cluster.wait_until("the earlier secret to be refused", PATIENCE, || {
-            (0..2).find_map(|node| {
-                let info = client_with(&cluster, node, password).call(&["CLUSTER", "INFO"]).text();
-                (!info.contains("cluster_nodes_with_old_secret:0")).then_some(info)
-            })
-        });
     }
     // A user of this machine who does not know the password cannot join.
     let stranger = ClusterUnderTest::lone_nodes(SUITE, "stranger", 1, &["--wal-segment-size", "8mb"]);

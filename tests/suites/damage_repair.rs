@@ -404,12 +404,13 @@ fn damage_that_a_checkpoint_covers_does_not_keep_a_lone_node_from_starting() {
 #[test]
 fn a_replica_takes_a_full_copy_after_its_masters_log_was_salvaged() {
     let directory = new_directory("pair");
-    let mut master = Node::started(SUITE.binary, &directory.join("master"), OPTIONS);
+    let options = [OPTIONS, &["--cluster-secret", "a secret"]].concat();
+    let mut master = Node::started(SUITE.binary, &directory.join("master"), &options);
     let of_it = format!("127.0.0.1 {}", master.port);
     let mut replica = Node::started(
         SUITE.binary,
         &directory.join("replica"),
-        &[OPTIONS, &["--replicaof", &of_it]].concat(),
+        &[&options[..], &["--replicaof", &of_it]].concat(),
     );
     let mut client = master.client();
     for number in 0..300 {

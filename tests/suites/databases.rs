@@ -138,10 +138,14 @@ fn all_databases_survive_a_crash_with_and_without_a_checkpoint() {
 #[test]
 fn a_replica_gets_all_databases_from_the_full_copy_and_from_the_log() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let master = Node::started(BINARY, &directory.path().join("master"), &[]);
+    let master = Node::started(BINARY, &directory.path().join("master"), &["--cluster-secret", "a secret"]);
     fill(&master);
     let of_master = format!("127.0.0.1 {}", master.port);
-    let replica = Node::started(BINARY, &directory.path().join("replica"), &["--replicaof", &of_master]);
+    let replica = Node::started(
+        BINARY,
+        &directory.path().join("replica"),
+        &["--cluster-secret", "a secret", "--replicaof", &of_master],
+    );
     let wait_until_equal = || {
         let digest = |node: &Node| Client::connect(node.port).ok()?.try_call(&["DEBUG", "DIGEST"]).ok();
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(120);

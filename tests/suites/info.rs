@@ -121,8 +121,9 @@ fn clients_that_watch_wait_or_listen_are_counted_with_their_keys() {
 
 #[test]
 fn traffic_of_clients_and_of_replicas_is_counted() {
-    let (master, _directory) = start(&["--io-threads", "1"]);
-    let (replica, _its_directory) = start(&["--replicaof", "127.0.0.1", &master.port.to_string()]);
+    let (master, _directory) = start(&["--io-threads", "1", "--cluster-secret", "a secret"]);
+    let (replica, _its_directory) =
+        start(&["--cluster-secret", "a secret", "--replicaof", "127.0.0.1", &master.port.to_string()]);
     let (mut client, mut writer, value) = (master.client(), master.client(), "v".repeat(10_000));
     let mut write = || run(&mut writer, &format!("SET key {value}"));
     for name in [

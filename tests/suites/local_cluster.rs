@@ -23,8 +23,8 @@ fn assert_succeeds(words: &[&str]) -> String {
     text_of(&output)
 }
 
-/// Checks that the nodes have the secret of the cluster's directory. Only its owner can read it there, and
-/// the process list does not show it. Returns the secret.
+/// Checks that the cluster's directory has a secret. Only its owner can read it there, and the process list
+/// does not show it. Returns the secret.
 fn assert_has_a_secret_of_its_own(dir: &Path, port: u16) -> String {
     let mut client = Client::connect(port).expect("a node answers");
     let file = dir.join("cluster-secret.conf");
@@ -176,4 +176,22 @@ fn up_names_the_nodes_that_wait_for_log_bytes_that_no_node_has() {
     assert!(text.contains("put back: ") && text.contains("nothing is lost"), "{text}");
     assert_succeeds(&up);
     assert_all_there(&mut connect(&addresses), "up", 0..2000);
+}
+
+#[test]
+fn a_node_joins_a_local_cluster_only_with_its_secret() {
+    let cluster = LocalCluster::new(BINARY);
+    let port = cluster.first_port.to_string();
+    assert_succeeds(&["up", "--detach", "--dir", &cluster.dir, "--port", &port]);
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let options = ["--cluster-enabled", "yes", "--cluster-node-timeout", "5000"];
+    let mut node = holdfast_tests::process::Node::started(BINARY, directory.path(), &options);
+    let meet = ["CLUSTER", "MEET", "127.0.0.1", &port];
+    assert!(node.client().call(&meet).to_string().contains("cluster-secret"));
+    node.kill();
+    node.set_config(&format!("{}/cluster-secret.conf", &*cluster.dir));
+    node.start();
+    holdfast_tests::cluster::wait_for("the node to join", holdfast_tests::cluster::PATIENCE, || {
+        Some(node.client().call(&meet)).filter(|reply| !reply.is_ok()).map(|reply| reply.to_string())
+    });
 }

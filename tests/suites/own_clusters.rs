@@ -3,6 +3,7 @@
 
 mod bus_certificates;
 mod bus_garbage;
+mod bus_without_secret;
 mod data_directories;
 mod cluster_addresses;
 mod cluster_create;

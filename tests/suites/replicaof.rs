@@ -1,5 +1,6 @@
 //! Replication without a cluster: REPLICAOF between two real processes.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use holdfast_tests::any_command::AnyCommand;
@@ -15,12 +16,16 @@ struct Pair {
     _directory: tempfile::TempDir,
 }
 
+fn start(directory: &Path, options: &[&str]) -> Node {
+    Node::started(BINARY, directory, &[&["--cluster-secret", "a secret"], options].concat())
+}
+
 fn pair(options_of_two: impl Fn(u16) -> Vec<String>) -> Pair {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let node = |name: &str, options: &[String]| {
         let mut words: Vec<&str> = vec!["--wal-segment-size", "1mb", "--repl-timeout", "3"];
         words.extend(options.iter().map(String::as_str));
-        Node::started(BINARY, &directory.path().join(name), &words)
+        start(&directory.path().join(name), &words)
     };
     let one = node("one", &[]);
     let two = node("two", &options_of_two(one.port));
@@ -115,8 +120,7 @@ fn replicaof_copies_the_master_and_follows_it_until_replicaof_no_one() {
 fn following_pair() -> Pair {
     let directory = tempfile::tempdir().expect("a temporary directory");
     // With the default `repl-timeout` a stopped replica stays connected during the test.
-    let [one, two] = ["one", "two"]
-        .map(|name| Node::started(BINARY, &directory.path().join(name), &["--io-threads", "2"]));
+    let [one, two] = ["one", "two"].map(|name| start(&directory.path().join(name), &["--io-threads", "2"]));
     let pair = Pair { one, two, _directory: directory };
     assert!(call(&pair.one, &["SET", "before", "value"]).is_ok());
     assert!(replicaof(&pair.two, &pair.one).is_ok());
@@ -131,7 +135,7 @@ fn wait_for_failover_state(node: &Node, state: &str) {
 #[test]
 fn failover_loses_no_acknowledged_write_and_takes_all_replicas_along() {
     let Pair { one, two, _directory: directory } = following_pair();
-    let three = Node::started(BINARY, &directory.path().join("three"), &[]);
+    let three = start(&directory.path().join("three"), &[]);
     assert!(replicaof(&three, &one).is_ok());
     let mut total = 0_i64;
     for (master, successor) in [(&one, &two), (&two, &one)] {
@@ -242,7 +246,7 @@ fn the_roles_after_a_failover_and_config_rewrite_survive_a_restart() {
 #[test]
 fn a_failover_passes_over_a_replica_that_has_everything_but_hangs() {
     let Pair { one, two, _directory: directory } = following_pair();
-    let three = Node::started(BINARY, &directory.path().join("three"), &[]);
+    let three = start(&directory.path().join("three"), &[]);
     assert!(replicaof(&three, &one).is_ok());
     wait_until_follows(&three, &one);
     assert_eq!(call(&one, &["WAIT", "2", "0"]), Reply::Integer(2));
@@ -321,8 +325,8 @@ fn two_nodes_that_get_replicaof_each_other_keep_their_data() {
 #[test]
 fn a_former_replicaof_replica_does_not_start_in_cluster_mode() {
     let directories = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
-    let master = Node::started(BINARY, directories[0].path(), &[]);
-    let mut node = Node::started(BINARY, directories[1].path(), &[]);
+    let master = start(directories[0].path(), &[]);
+    let mut node = start(directories[1].path(), &[]);
     let mut client = node.client();
     assert!(client.call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]).is_ok());
     wait_for("a link that is up", || info(&node, "master_link_status") == "up");
@@ -337,11 +341,11 @@ fn a_former_replicaof_replica_does_not_start_in_cluster_mode() {
 }
 
 #[test]
-fn replicaof_refuses_wrong_ports_and_gets_no_data_without_the_password() {
-    let Pair { one, two, _directory } = pair(|_| vec!["--requirepass".into(), "other".into()]);
+fn replicaof_refuses_wrong_ports_and_gets_no_data_without_the_secret() {
+    let Pair { one, two, _directory } = pair(|_| vec!["--cluster-secret".into(), "other".into()]);
     assert!(call(&one, &["REPLICAOF", "127.0.0.1", "0"]).to_string().contains("Invalid master port"));
     assert!(call(&one, &["REPLICAOF", "127.0.0.1", "70000"]).to_string().contains("Invalid master port"));
-    // A replica that does not know the password gets nothing.
+    // A replica that does not know the secret gets nothing.
     assert!(replicaof(&one, &two).is_ok());
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(info(&one, "master_link_status"), "down");
@@ -375,24 +379,14 @@ fn a_node_that_becomes_a_replica_survives_a_transaction_on_expired_keys() {
 }
 
 #[test]
-fn a_replica_with_the_old_password_gets_no_data() {
+fn without_a_cluster_secret_no_node_follows_and_its_log_says_so() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let master = Node::started(BINARY, &directory.path().join("master"), &["--requirepass", "old"]);
-    let mut client = Client::connect(master.port).expect("the node answers");
-    assert!(client.call(&["AUTH", "old"]).is_ok());
-    assert!(client.call(&["SET", "key", "value"]).is_ok());
-    assert!(client.call(&["CONFIG", "SET", "requirepass", "new"]).is_ok());
-    let port = master.port.to_string();
-    let replica = |password: &str| {
-        let options = ["--masterauth", password, "--replicaof", "127.0.0.1", &port];
-        Node::started(BINARY, &directory.path().join(password), &options)
-    };
-    let (old, new) = (replica("old"), replica("new"));
-    wait_for("a replica that knows the password", || {
-        call(&new, &["GET", "key"]) == Reply::Bulk(b"value".to_vec())
-    });
-    assert_eq!(info(&old, "master_link_status"), "down");
-    assert_eq!(call(&old, &["GET", "key"]), Reply::Null);
+    let master = Node::started(BINARY, &directory.path().join("master"), &["--requirepass", "known"]);
+    assert!(std::net::TcpStream::connect(("127.0.0.1", master.port + 10_000)).is_err());
+    let options = ["--masterauth", "known", "--replicaof", "127.0.0.1", &master.port.to_string()];
+    let replica = Node::started(BINARY, &directory.path().join("replica"), &options);
+    wait_for("the advice", || replica.log().contains("this node has no cluster-secret"));
+    assert_eq!(info(&replica, "master_link_status"), "down");
 }
 
 /// Whether the server flags the command as a write. A command that the server does not know changes nothing.

@@ -209,10 +209,14 @@ fn without_times(reply: Reply) -> Reply {
 #[test]
 fn xread_blocked_on_a_replica_gets_new_entries() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let master = Node::started(SUITE.binary, &directory.path().join("master"), &[]);
+    let master =
+        Node::started(SUITE.binary, &directory.path().join("master"), &["--cluster-secret", "a secret"]);
     let of_master = format!("127.0.0.1 {}", master.port);
-    let replica =
-        Node::started(SUITE.binary, &directory.path().join("replica"), &["--replicaof", &of_master]);
+    let replica = Node::started(
+        SUITE.binary,
+        &directory.path().join("replica"),
+        &["--cluster-secret", "a secret", "--replicaof", &of_master],
+    );
     master.client().call(&["XADD", "s", "1", "f", "v"]);
     let deadline = Instant::now() + PATIENCE;
     let length = || Client::connect(replica.port).ok()?.try_call(&["XLEN", "s"]).ok();

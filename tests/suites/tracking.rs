@@ -198,9 +198,13 @@ fn a_lower_tracking_table_limit_invalidates_keys_at_once() {
 #[test]
 fn a_replica_invalidates_keys_that_its_master_changes() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let master = Node::started(BINARY, &directory.path().join("master"), &[]);
+    let master = Node::started(BINARY, &directory.path().join("master"), &["--cluster-secret", "a secret"]);
     let of_master = format!("127.0.0.1 {}", master.port);
-    let replica = Node::started(BINARY, &directory.path().join("replica"), &["--replicaof", &of_master]);
+    let replica = Node::started(
+        BINARY,
+        &directory.path().join("replica"),
+        &["--cluster-secret", "a secret", "--replicaof", &of_master],
+    );
     assert!(master.client().call(&["SET", "k", "1"]).is_ok());
     let deadline = Instant::now() + Duration::from_secs(120);
     let value = || Client::connect(replica.port).ok()?.try_call(&["GET", "k"]).ok();

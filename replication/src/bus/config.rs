@@ -27,7 +27,7 @@ pub struct BusConfig {
     pub announced: Announced,
     /// `cluster-zone`; if empty, the node's address.
     pub zone: Zone,
-    /// `cluster-secret` and `cluster-secret-previous`, or the secret of the password
+    /// `cluster-secret`, or what takes its place.
     pub secrets: Secrets,
     /// The certificate that this node shows, and those that it accepts.
     pub certificates: Certificates,
@@ -90,14 +90,17 @@ pub enum StartError {
         /// The address of one of them.
         ip: String,
     },
-    /// The file with the secrets of earlier passwords failed.
-    #[error("cannot read or write the secrets of earlier passwords in {}: {source}", path.display())]
-    Secrets {
+    /// The file with the member key failed.
+    #[error("cannot read or write the file member-key in {}: {source}", path.display())]
+    MemberKey {
         /// The directory that has the file.
         path: std::path::PathBuf,
         /// The operating system's error.
         source: io::Error,
     },
+    /// A joining node could not fetch the member key.
+    #[error("no member tells the cluster's key: {0}")]
+    NoMemberKey(String),
     /// The data directory's header cannot be written.
     #[error(transparent)]
     Directory(#[from] holdfast_storage::data_dir::DataDirError),
@@ -118,9 +121,7 @@ pub fn check_secret(secrets: &Secrets, registry: &Registry) -> Result<(), StartE
     let elsewhere = registry.nodes.values().map(|node| &node.address.ip).find(is_elsewhere);
     match elsewhere {
         // A password may be easy to guess, so its secret is good only on one machine.
-        Some(ip) if secrets.current.is_empty() || secrets.follows_password => {
-            Err(StartError::NoSecret { ip: ip.clone() })
-        }
+        Some(ip) if secrets.current.is_none() => Err(StartError::NoSecret { ip: ip.clone() }),
         _ => Ok(()),
     }
 }
@@ -155,11 +156,6 @@ mod tests {
             (&["2001:db8::1"], true),
         ] {
             assert_eq!(check_secret(&Secrets::default(), &cluster_at(ips)).is_err(), needs_one, "{ips:?}");
-            assert_eq!(
-                check_secret(&Secrets::of_password("p"), &cluster_at(ips)).is_err(),
-                needs_one,
-                "{ips:?}"
-            );
             assert!(check_secret(&"a secret".into(), &cluster_at(ips)).is_ok());
         }
     }

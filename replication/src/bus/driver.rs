@@ -36,6 +36,7 @@ use crate::status::Status;
 use crate::stream::role::{RoleDone, RoleOrder};
 use crate::stream::shard_stream::ShardStream;
 use crate::wire::frame::FrameKind;
+use crate::wire::secrets::SharedSecrets;
 
 /// Opens the node's part in its cluster, and connects all parts.
 mod open;
@@ -47,6 +48,8 @@ mod orders;
 mod addresses;
 /// What this node does when it is not taken for the node whose directory it has.
 mod own_start;
+/// Makes, fetches and keeps the key of a cluster without `cluster-secret`.
+mod member_key;
 /// How this node joins another cluster, or founds one of its own.
 mod membership;
 
@@ -80,6 +83,7 @@ enum TaskResult {
 pub struct Driver {
     config: BusConfig,
     me: SharedIdentity,
+    secrets: SharedSecrets,
     store: Arc<Store>,
     cluster: Cluster,
     status: Arc<Status>,
@@ -178,7 +182,6 @@ impl Driver {
             let registry = self.group_state.borrow().registry.clone();
             let refused_members = self.links.refused_nodes(|node| registry.nodes.contains_key(&node));
             self.status.set_links(self.links.list(), refused_members);
-            self.forget_earlier_secrets();
             self.remember_logs();
             self.stream.replicas.refresh();
         }
@@ -208,24 +211,6 @@ impl Driver {
                 self.remembered_logs.send_replace(logs);
             }
         }
-    }
-
-    /// Once every member has this node's password, the secrets of earlier passwords are refused.
-    fn forget_earlier_secrets(&self) {
-        let me = self.me.identity();
-        let GroupState { registry, leader, .. } = self.group_state.borrow().clone();
-        let others = registry.nodes.keys().copied().filter(|node| *node != me.node);
-        // Without a leader the registry may be an old one that lacks members.
-        if leader.is_none() || !me.secrets.forget_earlier(others) {
-            return;
-        }
-        tracing::info!("every member has this node's password: the bus refuses nodes with an earlier one");
-        let metadata = self.store.directory().metadata();
-        platform::spawn_blocking(move || {
-            if let Err(error) = me.secrets.keep(&metadata) {
-                tracing::warn!(%error, "the secrets of earlier passwords are still in the data directory: this node accepts them again after a restart, for a moment");
-            }
-        });
     }
 
     async fn feed_positions(&mut self) {
@@ -398,6 +383,9 @@ impl Driver {
         }
         // After the view, because it holds for the users in that.
         self.status.users_known_until_ms.store(users_known_until_ms, Ordering::Release);
+        // Before its start is recorded this node may lack a change of the users that was made while it was
+        // down. It would tell the member key to whom they keep out.
+        self.secrets.rely_on_users_until(if self.is_start_noted { users_known_until_ms } else { 0 });
         for event in events {
             match event.is_warning() {
                 true => tracing::warn!("{event}"),

@@ -95,12 +95,19 @@ pub async fn connect(
 /// # Errors
 /// When the operating system cannot do it; the connection is closed then.
 pub fn adopt(connection: BusConnection) -> io::Result<BusConnection> {
-    let BusConnection { peer, start, bus_port, reader, writer } = connection;
+    let BusConnection { peer, start, bus_port, membership, reader, writer } = connection;
     let ((reader, make_reader), (writer, make_writer)) = (reader.into_parts(), writer.into_parts());
     let ((reader, decrypting), (writer, encrypting)) = (reader.into_parts(), writer.into_parts());
     let (reader, writer) = platform::adopt(reader, writer)?;
     let (reader, writer) = (decrypting(reader), encrypting(writer));
-    Ok(BusConnection { peer, start, bus_port, reader: make_reader(reader), writer: make_writer(writer) })
+    Ok(BusConnection {
+        peer,
+        start,
+        bus_port,
+        membership,
+        reader: make_reader(reader),
+        writer: make_writer(writer),
+    })
 }
 
 /// Has small packets sent at once, and a lost peer noticed.

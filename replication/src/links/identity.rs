@@ -7,10 +7,9 @@ use holdfast_ids::NodeId;
 use parking_lot::Mutex;
 
 use crate::wire::hello::Identity;
-use crate::wire::secrets::Secrets;
 
 /// This node's id and secrets for hellos, shared by all tasks that dial or listen. CLUSTER RESET HARD changes
-/// it, and CONFIG SET requirepass.
+/// it.
 #[derive(Clone)]
 pub struct SharedIdentity(Arc<Mutex<Identity>>);
 
@@ -33,10 +32,5 @@ impl SharedIdentity {
     /// The node goes on as another start.
     pub fn set_start(&self, start: StartClaim) {
         self.0.lock().start = start;
-    }
-
-    /// Sets the secrets that new connections prove.
-    pub fn set_secrets(&self, secrets: Secrets) {
-        self.0.lock().secrets.set(secrets);
     }
 }

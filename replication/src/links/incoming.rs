@@ -101,7 +101,7 @@ async fn accept_hello(common: &Common, stream: TcpStream, from: SocketAddr) -> O
 
 async fn read_gossip(common: &Common, connection: BusConnection, from: SocketAddr) {
     // Kept, because dropping the writer would close the connection.
-    let BusConnection { peer, start, bus_port, mut reader, writer: _writer } = connection;
+    let BusConnection { peer, start, bus_port, mut reader, writer: _writer, .. } = connection;
     let starts = common.me.identity().starts;
     let _listed = common.connection_list.enter(false, peer, Arc::new(AtomicUsize::new(0)));
     let mut has_spoken = false;

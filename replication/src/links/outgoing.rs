@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use holdfast_ids::NodeId;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
 use super::common::Common;
@@ -15,7 +15,6 @@ use super::connection_event::ConnectionEvent;
 use crate::platform;
 use crate::wire::frame::FrameKind;
 use crate::wire::hello::HelloError;
-use crate::wire::secrets::Secrets;
 
 /// At most this many messages wait; further ones are dropped.
 const QUEUE_LENGTH: usize = 64;
@@ -117,7 +116,6 @@ impl GossipSender {
         let mut pause_ms = BACKOFF_MS;
         loop {
             let mut was_up = false;
-            let secret_changes = self.common.me.identity().secrets.changes();
             match connect(&self.common.me.identity(), self.address, FrameKind::Gossip, self.node).await {
                 Ok((connection, local)) => {
                     pause_ms = BACKOFF_MS;
@@ -135,7 +133,7 @@ impl GossipSender {
                         }
                         self.up = Some(DownNotice { events: self.common.events.clone(), node });
                     }
-                    let over = self.send_queued(connection, secret_changes).await;
+                    let over = self.send_queued(connection).await;
                     self.up = None;
                     if over {
                         return;
@@ -178,11 +176,7 @@ impl GossipSender {
 
     /// Sends queued messages until the connection breaks. Returns whether the task should end because there
     /// is nothing more to send.
-    async fn send_queued(
-        &mut self,
-        connection: BusConnection,
-        mut secret_changes: watch::Receiver<Secrets>,
-    ) -> bool {
+    async fn send_queued(&mut self, connection: BusConnection) -> bool {
         let BusConnection { peer, mut reader, mut writer, .. } = connection;
         let _listed = self.common.connection_list.enter(true, peer, self.waiting_bytes.clone());
         loop {
@@ -194,8 +188,6 @@ impl GossipSender {
                     None if self.node.is_none() => return true,
                     None => continue,
                 },
-                // The next hello shows whether the other node knows the new secret.
-                Ok(()) = secret_changes.changed() => return false,
                 // The other side never answers on this connection; reading only shows when it closes.
                 ended = reader.next() => {
                     tracing::debug!(address = %self.address, ?ended, "a gossip connection ended");

@@ -15,7 +15,6 @@ use crate::wire::secrets::Secrets;
 
 struct Node {
     id: NodeId,
-    me: SharedIdentity,
     address: SocketAddr,
     links: Links,
     events: mpsc::Receiver<ConnectionEvent>,
@@ -27,13 +26,7 @@ async fn node_at(number: u8, secret: &str, port: u16) -> Node {
     let address = listener.local_addr().unwrap();
     let (sender, events) = mpsc::channel(100);
     let me = SharedIdentity::new(Identity::new(id, secret));
-    Node {
-        id,
-        me: me.clone(),
-        address,
-        links: Links::open(me, AddressBook::default(), vec![listener], sender),
-        events,
-    }
+    Node { id, address, links: Links::open(me, AddressBook::default(), vec![listener], sender), events }
 }
 
 async fn node(number: u8, secret: &str) -> Node {
@@ -236,7 +229,7 @@ async fn connections_that_are_not_for_gossip_are_handed_to_the_driver() {
 #[tokio::test(flavor = "current_thread")]
 async fn a_node_with_a_new_secret_still_reaches_one_that_has_only_the_old_one() {
     let old = node(2, "old").await;
-    let secrets = Secrets { previous: vec![b"old".to_vec()], .."new".into() };
+    let secrets = Secrets { previous: Some(b"old".to_vec()), .."new".into() };
     let one = Identity::new(NodeId([1; 20]), secrets);
     let (connection, _) = connect::connect(&one, old.address, FrameKind::Gossip, None).await.unwrap();
     assert_eq!(connection.peer, old.id);
@@ -348,39 +341,4 @@ async fn a_silent_peer_is_given_up_in_time_however_often_the_wait_for_it_is_inte
         assert!(platform::now_ms() - began_ms < 3000, "the time begins again with each interruption");
     };
     assert!(matches!(ended, Err(PeerError::Silent(300))), "{ended:?}");
-}
-
-#[tokio::test(flavor = "current_thread")]
-async fn a_password_changes_on_one_node_after_the_other_and_the_nodes_stay_in_touch() {
-    let with = |password| Identity::new(NodeId::default(), Secrets::of_password(password));
-    let (mut one, mut two) = (node(1, "").await, node(2, "").await);
-    let (me, other) = (one.me.clone(), two.me.clone());
-    let warnings = Arc::new(AtomicUsize::new(0));
-    let _listening = tracing::subscriber::set_default(Warnings(warnings.clone()));
-    me.set_secrets(Secrets::of_password(""));
-    other.set_secrets(Secrets::of_password(""));
-    let mut epoch = 0;
-    for password in ["first", "second"] {
-        for changed in [&me, &other] {
-            assert!(changed.identity().secrets.follow_password(Secrets::of_password(password)));
-            let sent = epoch;
-            // A message may be lost with the connection that the change replaces.
-            while epoch < sent + 20 {
-                epoch += 1;
-                one.ping(&two, epoch);
-                two.ping(&one, epoch);
-                platform::sleep_ms(10).await;
-            }
-            assert!(one.next_gossip().await.1 > 0 && two.next_gossip().await.1 > 0);
-            while one.events.try_recv().is_ok() || two.events.try_recv().is_ok() {}
-            let is_last = changed.identity().node == two.id;
-            assert_eq!(me.identity().secrets.forget_earlier([two.id].into_iter()), is_last, "{password}");
-            assert_eq!(other.identity().secrets.forget_earlier([one.id].into_iter()), is_last, "{password}");
-        }
-    }
-    assert_eq!(warnings.load(Ordering::Relaxed), 0, "a change of the password is no reason for a warning");
-    for password in ["", "first"] {
-        let refused = connect::connect(&with(password), two.address, FrameKind::Gossip, None).await;
-        assert!(refused.is_err(), "the earlier password {password:?} still opens the bus");
-    }
 }

@@ -23,7 +23,8 @@ use crate::metadata_group::offline::OfflineGroup;
 use crate::platform;
 use crate::wire::certificates::Certificates;
 use crate::wire::hello::Identity;
-use crate::wire::secrets::Secrets;
+use crate::wire::member_key::MemberKey;
+use crate::wire::secrets::{Membership, Secrets};
 use crate::wire::start_book::own_start;
 
 /// Pause between two rounds of questions, when no member had the bytes or none was there.
@@ -146,7 +147,6 @@ fn known_shard(
 ) -> Result<Option<KnownShard>, String> {
     let directory = DataDir::open_offline(root).map_err(|error| error.to_string())?;
     let node = directory.identity().node;
-    let secrets = secrets.clone().with_earlier(&directory).map_err(|error| error.to_string())?;
     if !directory.identity().in_group {
         return Ok(None);
     }
@@ -160,6 +160,10 @@ fn known_shard(
         certificates: certificates.clone(),
         ..Identity::new(node, secrets.clone())
     };
+    if me.secrets.uses_member_key() {
+        let key = MemberKey::read(&directory.metadata()).map_err(|error| format!("member-key: {error}"))?;
+        me.secrets.set_membership(Membership { cluster: registry.cluster, key });
+    }
     let others = members_to_ask(register, node).into_iter().map(|other| {
         let address = registry.nodes.get(&other).map(|node| &node.address);
         let places = address.and_then(|address| platform::look_up(&address.ip, address.bus_port).ok());

@@ -3,8 +3,8 @@
 //!
 //! By default a node shows a certificate that its process has made, and accepts any. With the operator's
 //! authorities it accepts only certificates that they have signed and not revoked. Such a certificate must be
-//! valid for a server, also that of a dialer, so one that is issued only for clients does not count. Names are
-//! not compared, because nodes change their addresses.
+//! valid for a server, also that of a dialer, so one that is issued only for clients does not count. Names
+//! are not compared, because nodes change their addresses.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;

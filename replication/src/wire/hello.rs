@@ -4,18 +4,19 @@
 //!
 //! ```text
 //! dialer → listener   Hello     its versions, the connection's kind, its id and start, the id it expects, a proof for each of its secrets
-//! listener → dialer   Welcome   the version chosen, its id and start, whether it takes the dialer for that node, a proof
+//! listener → dialer   Welcome   the version chosen, its id and start, whether it takes the dialer for that node, its cluster and member key, a proof
 //!
 //! proof = HMAC-SHA256(secret, "holdfast bus: dialer\0" or "holdfast bus: listener\0", then the tls-exporter of RFC 9266)
 //! ```
 //!
 //! The exporter differs for each TLS session. So a proof is worthless in another one: it cannot be replayed,
-//! and an attacker between two nodes cannot pass it on. It names the prover's role, so it cannot be sent back.
+//! and an attacker between two nodes cannot pass it on. It names the prover's role, so it cannot be sent
+//! back.
 //!
 //! The dialer proves itself first. A stranger who connects gets the certificate and nothing else, and so
 //! cannot try guesses of the secret offline. A stranger whom a node dials can: the secret must be random.
 //!
-//! While a secret is replaced a node knows several. The listener takes the first of its own that the dialer
+//! A node may know several secrets (`secrets.rs`). The listener takes the first of its own that the dialer
 //! has proved, and answers with that. It chooses the highest version that both speak.
 //!
 //! A copy of a node's directory has the node's id and secret, but another start. Neither side goes on with a
@@ -36,7 +37,7 @@ use crate::platform;
 use crate::wire::certificates::Certificates;
 use crate::wire::frame::{FrameError, FrameKind};
 use crate::wire::frame_io::{FrameReader, FrameWriter};
-use crate::wire::secrets::{Secrets, SharedSecrets};
+use crate::wire::secrets::{Membership, Secrets, SharedSecrets};
 use crate::wire::start_book::StartBook;
 use crate::wire::tls::{self, TlsReader, TlsWriter};
 
@@ -46,6 +47,9 @@ pub const OLDEST_VERSION: u16 = 2;
 pub const NEWEST_VERSION: u16 = 2;
 /// A hello that takes longer fails. This includes the TLS handshake.
 pub const HELLO_TIME_MS: u64 = 2000;
+
+/// What to do about a refusal.
+const SAME_SECRET: &str = "Set the same cluster-secret on all nodes; without one a node can join only with the password of a user `default` that has all rights";
 
 const PROOF_OF_DIALER: &[u8] = b"holdfast bus: dialer\0";
 const PROOF_OF_LISTENER: &[u8] = b"holdfast bus: listener\0";
@@ -91,6 +95,7 @@ struct Welcome {
     start: Start,
     #[serde(with = "VerdictDef")]
     verdict: Verdict,
+    membership: Membership,
     proof: ByteBuf,
 }
 
@@ -147,7 +152,7 @@ pub enum HelloError {
     Tls(rustls::Error),
     /// The other side closed the connection. A listener that does not accept the proof gives no other answer.
     #[error(
-        "the other node hung up during the hello: it has stopped, has another cluster-secret, refuses this node's certificate, or runs without cluster-enabled"
+        "the other node hung up during the hello: it has stopped, has another cluster-secret, refuses this node's certificate, or runs without cluster-enabled. {SAME_SECRET}"
     )]
     HungUp,
     /// The hello took longer than [`HELLO_TIME_MS`].
@@ -169,7 +174,7 @@ pub enum HelloError {
         claimed: Option<NodeId>,
     },
     /// The other node does not know the secret.
-    #[error("{} {}", if *.has_none { "no cluster-secret from" } else { "a wrong cluster-secret from" }, Claimed(*.claimed))]
+    #[error("{} {}. {SAME_SECRET}", if *.has_none { "no cluster-secret from" } else { "a wrong cluster-secret from" }, Claimed(*.claimed))]
     Secret {
         /// The id that it claims.
         claimed: NodeId,
@@ -273,6 +278,8 @@ pub struct Connection<R, W> {
     pub start: Incarnation,
     /// The port of that node's bus, as it announces it.
     pub bus_port: u16,
+    /// The cluster of the node that was dialed. A dialer does not tell its own.
+    pub membership: Option<Membership>,
     /// The receiving half.
     pub reader: FrameReader<TlsReader<R>>,
     /// The sending half.
@@ -330,21 +337,21 @@ async fn dial_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let binding = reader.channel_binding()?;
     let mut reader = FrameReader::new(reader, FrameKind::Hello);
     let mut writer = FrameWriter::new(writer, FrameKind::Hello);
-    let secrets = me.secrets.get();
+    let secrets = me.secrets.all();
     let hello = Hello {
         oldest_version: OLDEST_VERSION,
         newest_version: NEWEST_VERSION,
         kind: kind.number(),
         node: Id::new(me.node.0),
         dialed: dialed.map(|node| Id::new(node.0)),
-        has_secret: !secrets.current.is_empty(),
+        has_secret: me.secrets.has_cluster_secret(),
         start: Start::of(me),
-        proofs: secrets.all().map(|secret| prove(secret, PROOF_OF_DIALER, &binding)).collect(),
+        proofs: secrets.iter().map(|secret| prove(secret, PROOF_OF_DIALER, &binding)).collect(),
     };
     send(&mut writer, &hello).await?;
-    let Welcome { version, node, start, verdict, proof } = receive(&mut reader).await?;
+    let Welcome { version, node, start, verdict, membership, proof } = receive(&mut reader).await?;
     let found = NodeId(node.into_array());
-    let Some(secret) = secrets.all().find(|secret| proves(&proof, secret, PROOF_OF_LISTENER, &binding))
+    let Some(secret) = secrets.iter().find(|secret| proves(&proof, secret, PROOF_OF_LISTENER, &binding))
     else {
         // A listener that knows the secret would have refused our proof and closed the connection. This one
         // went on without knowing it.
@@ -361,11 +368,12 @@ async fn dial_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     if verdict != Verdict::Welcome {
         return Err(HelloError::NotTaken { by: found, verdict, start: me.start.incarnation });
     }
-    me.secrets.note_hello(&secrets.current, found, *secret == secrets.current);
+    me.secrets.note_hello(found, secret);
     Ok(Connection {
         peer: found,
         start: Incarnation(start.incarnation),
         bus_port: start.bus_port,
+        membership: Some(membership),
         reader: reader.for_kind(kind),
         writer: writer.for_kind(kind),
     })
@@ -392,8 +400,8 @@ async fn accept_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         .ok_or_else(|| HelloError::Malformed(format!("unknown kind of connection {}", hello.kind)))?;
     let is_proven =
         |secret: &&Vec<u8>| hello.proofs.iter().any(|proof| proves(proof, secret, PROOF_OF_DIALER, &binding));
-    let secrets = me.secrets.get();
-    let Some(secret) = secrets.all().find(is_proven) else {
+    let secrets = me.secrets.all();
+    let Some(secret) = secrets.iter().find(is_proven) else {
         return Err(HelloError::Secret { claimed, has_none: !hello.has_secret });
     };
     let taken = if claimed == me.node { Ok(()) } else { check_start(me, claimed, &hello.start, from) };
@@ -402,7 +410,8 @@ async fn accept_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         _ => Verdict::Welcome,
     };
     let (node, proof) = (Id::new(me.node.0), prove(secret, PROOF_OF_LISTENER, &binding));
-    send(&mut writer, &Welcome { version, node, start: Start::of(me), verdict, proof }).await?;
+    let membership = me.secrets.membership();
+    send(&mut writer, &Welcome { version, node, start: Start::of(me), verdict, membership, proof }).await?;
     if claimed == me.node {
         return Err(HelloError::Myself);
     }
@@ -411,11 +420,12 @@ async fn accept_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         _ => {}
     }
     taken?;
-    me.secrets.note_hello(&secrets.current, claimed, *secret == secrets.current);
+    me.secrets.note_hello(claimed, secret);
     Ok(Connection {
         peer: claimed,
         start: Incarnation(hello.start.incarnation),
         bus_port: hello.start.bus_port,
+        membership: None,
         reader: reader.for_kind(kind),
         writer: writer.for_kind(kind),
     })

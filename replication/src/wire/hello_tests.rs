@@ -1,15 +1,17 @@
 //! Which dialers a listener lets in, and what refused dialers learn.
 
+use holdfast_ids::ClusterId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 
 use super::*;
 use crate::samples;
+use crate::wire::member_key::MemberKey;
 
 const ONE: NodeId = NodeId([1; 20]);
 const TWO: NodeId = NodeId([2; 20]);
 
 fn identity(node: NodeId, secret: &str) -> Identity {
-    Identity::new(node, secret)
+    Identity::new(node, if secret.is_empty() { Secrets::default() } else { secret.into() })
 }
 
 /// What node one says when it dials.
@@ -29,7 +31,8 @@ fn hello(proof: ByteBuf) -> Hello {
 /// What node two says to a dialer that is welcome.
 fn welcome(proof: ByteBuf) -> Welcome {
     let start = Start { incarnation: 5, follows: vec![4], bus_port: 17_000 };
-    Welcome { version: 2, node: Id::new(TWO.0), start, verdict: Verdict::Welcome, proof }
+    let membership = Membership { cluster: ClusterId([8; 20]), key: Some(MemberKey([9; 32].into())) };
+    Welcome { version: 2, node: Id::new(TWO.0), start, verdict: Verdict::Welcome, membership, proof }
 }
 
 /// An end that has done the TLS handshake, which takes no secret.
@@ -84,7 +87,7 @@ async fn meet(secret_of_one: &str, secret_of_two: &str, dialed: Option<NodeId>) 
 
 #[tokio::test(flavor = "current_thread")]
 async fn a_node_with_the_secret_is_accepted_and_each_side_learns_the_others_id() {
-    for secret in ["", "s", &"long".repeat(100)] {
+    for secret in ["s", &"long".repeat(100)] {
         for dialed in [None, Some(TWO)] {
             let (one, two) = meet(secret, secret, dialed).await;
             assert_eq!(one.unwrap(), (TWO, FrameKind::Metadata));
@@ -95,7 +98,7 @@ async fn a_node_with_the_secret_is_accepted_and_each_side_learns_the_others_id()
 
 #[tokio::test(flavor = "current_thread")]
 async fn a_wrong_or_missing_secret_is_refused_and_the_dialer_learns_nothing() {
-    for (theirs, ours, none) in [("a", "b", false), ("", "b", true), ("a", "", false), ("ab", "a", false)] {
+    for (theirs, ours, none) in [("a", "b", false), ("", "b", true), ("a", "", false), ("", "", true)] {
         let (one, two) = meet(theirs, ours, None).await;
         let refused = two.unwrap_err();
         assert!(
@@ -264,7 +267,7 @@ fn hellos_have_the_bytes_of_the_samples() {
 
 #[tokio::test(flavor = "current_thread")]
 async fn a_listener_accepts_the_current_and_the_previous_secret_only() {
-    let two = Identity::new(TWO, Secrets { previous: vec![b"old".to_vec()], .."new".into() });
+    let two = Identity::new(TWO, Secrets { previous: Some(b"old".to_vec()), .."new".into() });
     for (secret, is_taken) in [("new", true), ("old", true), ("", false), ("other", false)] {
         let (near, far) = duplex(4096);
         let one = identity(ONE, secret);

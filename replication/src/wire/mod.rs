@@ -10,7 +10,9 @@ pub mod tls;
 pub mod frame;
 /// Reads and writes a connection as frames.
 pub mod frame_io;
-/// FORMAT: the secrets that nodes prove to know, and the file that keeps those that are being replaced.
+/// FORMAT: the key of a cluster without `cluster-secret`.
+pub mod member_key;
+/// The secrets that nodes prove to know.
 pub mod secrets;
 /// What this node knows of the starts of the other members.
 pub mod start_book;

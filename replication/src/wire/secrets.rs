@@ -1,50 +1,45 @@
-//! FORMAT: the secrets with which nodes prove that they belong together, and the file that keeps those that
-//! are being replaced.
+//! The secrets that a node proves and accepts in a hello.
 //!
-//! Without `cluster-secret` the secret is made from the password. A password changes on one node after the
-//! other, so a node accepts the secrets of earlier passwords until every member has shown in a hello that it
-//! knows the current one. The file tells a node that is restarted with another password which secrets the
-//! other members may still have. `cluster-secret` itself is not kept there.
+//! With `cluster-secret` that is all, apart from the one that it replaces. A cluster on one machine may do
+//! without. Then two things take its place:
 //!
-//! ```text
-//! metadata/secrets    one secret a line, as a hello uses it, the current one first; without this file there was no password
-//! ```
+//! * The member key (`member_key.rs`). It does not depend on the users, so members stay in touch whatever
+//!   happens to these, also a member that was down meanwhile.
+//! * The password with which a client gets all rights, for nodes that are to join. Such a node is told the
+//!   member key. A node that may have missed a change of the users accepts no password.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug};
-use std::io::{self, ErrorKind};
-use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use holdfast_ids::NodeId;
-use holdfast_storage::data_dir::DataDir;
-use holdfast_storage::platform::files;
+use holdfast_ids::{ClusterId, NodeId};
 use parking_lot::Mutex;
-use ring::hmac;
-use tokio::sync::watch;
+use serde::{Deserialize, Serialize};
 
-const FILE: &str = "secrets";
-/// A start of the metadata group's log removes files with such a name.
-const NEW_FILE: &str = "secrets.new";
-/// At most this many replaced secrets are accepted.
-const PREVIOUS_MAX: usize = 6;
-const OF_PASSWORD: &[u8] = b"holdfast bus: the secret of a password";
+use crate::platform;
+use crate::wire::member_key::MemberKey;
 
-/// The secrets that nodes prove to know.
-#[derive(Clone, Default, PartialEq, Eq)]
+/// Keeps the secret of a password apart from a `cluster-secret`, and from the hash that ACL LIST shows.
+const OF_PASSWORD: &[u8] = b"holdfast bus: password\0";
+
+/// Returns the password that lets a node join at this moment, if there is one. It may be empty.
+pub type JoinPassword = Arc<dyn Fn() -> Option<String> + Send + Sync>;
+
+/// What the configuration says about secrets. With the default a node talks to no other.
+#[derive(Clone, Default)]
 pub struct Secrets {
-    /// `cluster-secret`, or without one the secret of the password; empty if there is neither.
-    pub current: Vec<u8>,
-    /// Secrets that are being replaced. This node lets in nodes that know only one of these, and they let
-    /// this node in.
-    pub previous: Vec<Vec<u8>>,
-    /// There is no `cluster-secret`: the secret changes with the password.
-    pub follows_password: bool,
+    /// `cluster-secret`.
+    pub current: Option<Vec<u8>>,
+    /// The secret that it replaces. This node lets in nodes that know only this one, and they let it in.
+    pub previous: Option<Vec<u8>>,
+    /// Set if the member key and the password count: there is no `cluster-secret`, or was none until now.
+    pub join_password: Option<JoinPassword>,
 }
 
 impl<T: Into<Vec<u8>>> From<T> for Secrets {
     fn from(current: T) -> Self {
-        Self { current: current.into(), ..Self::default() }
+        Self { current: Some(current.into()), ..Self::default() }
     }
 }
 
@@ -54,121 +49,81 @@ impl Debug for Secrets {
     }
 }
 
-impl Secrets {
-    /// The secrets of a cluster node that has this password and no `cluster-secret`.
-    pub fn of_password(password: &str) -> Self {
-        Self { current: secret_of_password(password), previous: Vec::new(), follows_password: true }
-    }
-
-    /// All secrets, the current one first.
-    pub fn all(&self) -> impl Iterator<Item = &Vec<u8>> {
-        std::iter::once(&self.current).chain(&self.previous)
-    }
-
-    /// These secrets, and those that the other members may still have from before this node was started.
-    ///
-    /// # Errors
-    /// When the file with the earlier ones cannot be read.
-    pub fn with_earlier(mut self, directory: &DataDir) -> io::Result<Self> {
-        if self.follows_password && directory.identity().in_group {
-            let kept = read_file(&directory.metadata())?;
-            let lines = kept.strip_suffix(b"\n").unwrap_or(&kept).split(|byte| *byte == b'\n');
-            self.add_previous(lines.map(<[u8]>::to_vec));
-        }
-        Ok(self)
-    }
-
-    fn add_previous(&mut self, secrets: impl IntoIterator<Item = Vec<u8>>) {
-        for secret in secrets {
-            if !self.all().any(|known| *known == secret) {
-                self.previous.push(secret);
-            }
-        }
-        while self.previous.len() > PREVIOUS_MAX {
-            // The oldest one stays, for members that have been away all the time.
-            self.previous.remove(self.previous.len() - 2);
-        }
-    }
-}
-
-/// The secret of nodes with this password. Empty without a password.
-pub fn secret_of_password(password: &str) -> Vec<u8> {
-    if password.is_empty() {
-        return Vec::new();
-    }
-    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, password.as_bytes()), OF_PASSWORD);
-    tag.as_ref().iter().flat_map(|byte| format!("{byte:02x}").into_bytes()).collect()
-}
-
-fn read_file(metadata: &Path) -> io::Result<Vec<u8>> {
-    match files::read(&metadata.join(FILE)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(b"\n".to_vec()),
-        read => read,
-    }
+/// The cluster that a node is in, as its hello tells it.
+#[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
+pub struct Membership {
+    /// The cluster.
+    #[serde(with = "super::pack")]
+    pub cluster: ClusterId,
+    /// Its key. A cluster that was founded with `cluster-secret` has none.
+    pub key: Option<MemberKey>,
 }
 
 /// A node's secrets, shared by all tasks that dial or listen.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct SharedSecrets(Arc<Shared>);
 
+#[derive(Debug)]
 struct Shared {
-    secrets: watch::Sender<Secrets>,
-    /// Nodes that have shown that they know the current secret.
+    configured: Secrets,
+    membership: Mutex<Membership>,
+    /// Until then this node's users are the cluster's, so that the password counts.
+    users_known_until_ms: AtomicU64,
+    /// Nodes that have shown that they know `cluster-secret`.
     informed: Mutex<BTreeSet<NodeId>>,
-    /// Locked while the file is written.
-    file: Mutex<()>,
-}
-
-impl Debug for SharedSecrets {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SharedSecrets")
-    }
 }
 
 impl SharedSecrets {
     /// Shares these secrets.
-    pub fn new(secrets: Secrets) -> Self {
-        let (secrets, _) = watch::channel(secrets);
-        Self(Arc::new(Shared { secrets, informed: Mutex::default(), file: Mutex::default() }))
+    pub fn new(configured: Secrets) -> Self {
+        let (membership, users_known_until_ms, informed) = Default::default();
+        Self(Arc::new(Shared { configured, membership, users_known_until_ms, informed }))
     }
 
-    /// The secrets of now.
-    pub fn get(&self) -> Secrets {
-        self.0.secrets.borrow().clone()
+    /// Whether there is a `cluster-secret`.
+    pub fn has_cluster_secret(&self) -> bool {
+        self.0.configured.current.is_some()
     }
 
-    /// Reports when the current secret changes.
-    pub fn changes(&self) -> watch::Receiver<Secrets> {
-        self.0.secrets.subscribe()
+    /// Whether the member key and the password count.
+    pub fn uses_member_key(&self) -> bool {
+        self.0.configured.join_password.is_some()
     }
 
-    /// New connections prove and accept only these secrets.
-    pub fn set(&self, secrets: Secrets) {
-        let mut informed = self.0.informed.lock();
-        informed.clear();
-        self.0.secrets.send_replace(secrets);
-    }
-
-    /// The password has changed: the secret is that of `secrets`, and the earlier ones are accepted until
-    /// every member has it. Returns whether the secret is another one.
-    pub fn follow_password(&self, mut secrets: Secrets) -> bool {
-        let earlier = self.get();
-        if !secrets.follows_password || secrets.current == earlier.current {
-            return false;
+    /// All secrets that count at this moment, the best one first.
+    pub fn all(&self) -> Vec<Vec<u8>> {
+        let Secrets { current, previous, join_password } = &self.0.configured;
+        let mut all: Vec<Vec<u8>> = current.iter().chain(previous).cloned().collect();
+        if let Some(join_password) = join_password {
+            let key = self.membership().key;
+            all.extend(key.map(|key| key.0.to_vec()));
+            // Without a key the members need the password to learn the users at all.
+            if key.is_none() || platform::now_ms() < self.0.users_known_until_ms.load(Ordering::Acquire) {
+                all.extend(join_password().map(|password| [OF_PASSWORD, password.as_bytes()].concat()));
+            }
         }
-        secrets.add_previous(earlier.all().cloned());
-        self.set(secrets);
-        true
+        all
     }
 
-    /// Notes what a hello with `peer` has shown, which began when the current secret was `current`: whether
-    /// `peer` knows it.
-    pub fn note_hello(&self, current: &[u8], peer: NodeId, knows_current: bool) {
+    /// The cluster that this node is in.
+    pub fn membership(&self) -> Membership {
+        *self.0.membership.lock()
+    }
+
+    /// This node is in another cluster now.
+    pub fn set_membership(&self, membership: Membership) {
+        *self.0.membership.lock() = membership;
+    }
+
+    /// This node's users are the cluster's until this time.
+    pub fn rely_on_users_until(&self, until_ms: u64) {
+        self.0.users_known_until_ms.store(until_ms, Ordering::Release);
+    }
+
+    /// Notes which secret `peer` has proved in a hello.
+    pub fn note_hello(&self, peer: NodeId, secret: &[u8]) {
         let mut informed = self.0.informed.lock();
-        if self.0.secrets.borrow().current != current {
-            return;
-        }
-        if knows_current {
+        if self.0.configured.current.as_deref() == Some(secret) {
             informed.insert(peer);
         } else {
             informed.remove(&peer);
@@ -177,51 +132,12 @@ impl SharedSecrets {
 
     /// How many of these members may know only a secret that is being replaced.
     pub fn count_uninformed(&self, members: impl Iterator<Item = NodeId>) -> usize {
+        let is_replacing = self.0.configured.previous.is_some() || self.uses_member_key();
         let informed = self.0.informed.lock();
-        match self.0.secrets.borrow().previous.is_empty() {
-            true => 0,
-            false => members.filter(|member| !informed.contains(member)).count(),
+        match self.has_cluster_secret() && is_replacing {
+            true => members.filter(|member| !informed.contains(member)).count(),
+            false => 0,
         }
-    }
-
-    /// Refuses the secrets of earlier passwords from now on if all `members` know the current one. Returns
-    /// whether there were some.
-    pub fn forget_earlier(&self, members: impl Iterator<Item = NodeId>) -> bool {
-        let informed = self.0.informed.lock();
-        let is_over = |secrets: &Secrets| secrets.follows_password && !secrets.previous.is_empty();
-        if !is_over(&self.0.secrets.borrow()) || !members.into_iter().all(|member| informed.contains(&member))
-        {
-            return false;
-        }
-        // This is no news for those who wait for another secret.
-        self.0.secrets.send_if_modified(|secrets| {
-            secrets.previous.clear();
-            false
-        });
-        true
-    }
-
-    /// Writes the secrets to the metadata group's directory, if they follow the password and the file has
-    /// others.
-    ///
-    /// # Errors
-    /// When the file cannot be written.
-    pub fn keep(&self, metadata: &Path) -> io::Result<()> {
-        let _writing = self.0.file.lock();
-        let secrets = self.get();
-        let bytes: Vec<u8> = secrets.all().flat_map(|secret| [secret, &b"\n"[..]].concat()).collect();
-        if !secrets.follows_password || read_file(metadata)? == bytes {
-            return Ok(());
-        }
-        let new = metadata.join(NEW_FILE);
-        if files::exists(&new)? {
-            files::remove_file(&new)?;
-        }
-        let file = files::create_new_private(&new)?;
-        file.write_all_at(&bytes, 0)?;
-        file.sync_all()?;
-        files::rename(&new, &metadata.join(FILE))?;
-        files::sync_directory(metadata)
     }
 }
 
@@ -229,56 +145,28 @@ impl SharedSecrets {
 mod tests {
     use super::*;
 
-    const ONE: NodeId = NodeId([1; 20]);
-    const TWO: NodeId = NodeId([2; 20]);
-
-    fn previous(secrets: &SharedSecrets) -> Vec<Vec<u8>> {
-        secrets.get().previous
+    #[test]
+    fn the_password_counts_only_while_the_users_are_known_and_the_key_always() {
+        let join_password: JoinPassword = Arc::new(|| Some("p".to_owned()));
+        let secrets =
+            SharedSecrets::new(Secrets { join_password: Some(join_password), ..Secrets::default() });
+        let (key, password) = (vec![7; 32], [OF_PASSWORD, b"p"].concat());
+        secrets.set_membership(Membership { key: Some(MemberKey([7; 32].into())), ..Membership::default() });
+        assert_eq!(secrets.all(), std::slice::from_ref(&key));
+        secrets.rely_on_users_until(u64::MAX);
+        assert_eq!(secrets.all(), [key.clone(), password]);
+        secrets.rely_on_users_until(platform::now_ms());
+        assert_eq!(secrets.all(), [key]);
     }
 
     #[test]
-    fn a_known_password_has_the_secret_and_the_file_that_it_had_in_version_1() {
-        let directory = tempfile::tempdir().unwrap();
-        let secrets = SharedSecrets::new(Secrets::of_password(""));
-        secrets.keep(directory.path()).unwrap();
-        assert!(!directory.path().join(FILE).exists(), "a node without a password keeps nothing");
-        assert!(secrets.follow_password(Secrets::of_password("a password")));
-        secrets.keep(directory.path()).unwrap();
-        let known = "997604e93f8f0dba4a8a8084f0414b4a35cce7a44acaa689eced0e9ab88c7330\n\n";
-        assert_eq!(std::fs::read_to_string(directory.path().join(FILE)).unwrap(), known);
-    }
-
-    #[test]
-    fn an_earlier_secret_is_accepted_until_every_member_knows_the_new_one() {
-        let (old, new) = (Secrets::of_password("old"), Secrets::of_password("new"));
-        let secrets = SharedSecrets::new(old.clone());
-        secrets.note_hello(&old.current, ONE, true);
-        assert!(secrets.follow_password(new.clone()));
-        assert!(!secrets.follow_password(new.clone()), "the same password is no change");
-        let members = || [ONE, TWO].into_iter();
-        assert!(!secrets.forget_earlier(members()), "what they knew before says nothing");
-        secrets.note_hello(&old.current, ONE, true);
-        secrets.note_hello(&new.current, TWO, true);
-        assert_eq!(
-            secrets.count_uninformed(members()),
-            1,
-            "the hello with node one began with the old secret"
-        );
-        assert!(!secrets.forget_earlier(members()));
-        assert_eq!(previous(&secrets), [old.current]);
-        secrets.note_hello(&new.current, ONE, true);
-        assert!(secrets.forget_earlier(members()));
-        assert_eq!((previous(&secrets).len(), secrets.count_uninformed(members())), (0, 0));
-    }
-
-    #[test]
-    fn of_many_changes_the_oldest_secret_and_the_newest_ones_stay() {
-        let secrets = SharedSecrets::new(Secrets::of_password(""));
-        for number in 0..20 {
-            secrets.follow_password(Secrets::of_password(&number.to_string()));
-        }
-        let previous = previous(&secrets);
-        assert_eq!(previous.len(), PREVIOUS_MAX);
-        assert_eq!((&previous[0], &previous[PREVIOUS_MAX - 1]), (&secret_of_password("18"), &Vec::new()));
+    fn members_count_as_uninformed_until_they_prove_the_new_secret() {
+        let members = [NodeId([1; 20]), NodeId([2; 20])];
+        let secrets = SharedSecrets::new(Secrets { previous: Some(b"old".to_vec()), .."new".into() });
+        secrets.note_hello(members[0], b"new");
+        secrets.note_hello(members[1], b"old");
+        assert_eq!(secrets.count_uninformed(members.into_iter()), 1);
+        secrets.note_hello(members[1], b"new");
+        assert_eq!(secrets.count_uninformed(members.into_iter()), 0);
     }
 }

@@ -104,7 +104,7 @@ fn find_master(host: &str, port: u16) -> Result<SocketAddr, String> {
     };
     match is_other {
         true => Err(format!(
-            "ERR {master} is no holdfast node that can be followed. To copy a Redis or Valkey server's keys, use: holdfast import --from {master} --follow"
+            "ERR {master} is no holdfast node that can be followed: that needs cluster-secret. To copy a Redis or Valkey server's keys, use: holdfast import --from {master} --follow"
         )),
         false => Ok(master),
     }

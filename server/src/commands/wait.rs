@@ -256,7 +256,8 @@ mod tests {
             stream_port.is_some_and(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
         };
         let port = std::iter::repeat_with(free_port).find(has_stream_port).expect("a free port");
-        let (master, replica) = (TestNode::open(&["--port", &port.to_string()]), TestNode::standalone());
+        let node = |port: u16| TestNode::open(&["--port", &port.to_string(), "--cluster-secret", "s"]);
+        let (master, replica) = (node(port), node(0));
         let set = |value: &str| {
             assert_eq!(master.client().call(&format!("SET key {value}")), "OK");
             let log = master.node.store.log();

@@ -143,7 +143,7 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "cluster-secret",
-        "holdfast's own; in a cluster it takes the place of masterauth. Without it the bus listens on this machine alone, and a node that is to be reached by other machines does not start. `masterauth`, then `requirepass`, stands in for it.",
+        "holdfast's own; in a cluster it takes the place of masterauth. Without it the bus listens on this machine alone, and a node that is to be reached by other machines does not start. [Then](operations.md#the-secret) nodes join by the password of `default`. Without a cluster, `replicaof` needs it.",
     ),
     (
         "cluster-secret-previous",

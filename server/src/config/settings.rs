@@ -467,8 +467,7 @@ settings! {
     lfu_decay_time: i64 = "lfu-decay-time",
     /// Without a cluster: host and port of the master to follow.
     replicaof: Vec<String> = "replicaof",
-    /// The secret of nodes without `cluster-secret`; empty for `requirepass`. In a cluster `requirepass`
-    /// comes first.
+    /// In a cluster without `cluster-secret` and `requirepass`: the password that lets a node join.
     masterauth: String = "masterauth",
     /// Without a cluster: seconds of silence after which master and replica close their connection.
     repl_timeout: u64 = "repl-timeout",

@@ -12,15 +12,7 @@ impl Node {
         self.configure_costs();
         for name in changed {
             match *name {
-                "requirepass" | "masterauth" => {
-                    self.users.follow_password(&config.requirepass);
-                    if let Some(standalone) = &self.standalone {
-                        standalone.set_secrets(bus_settings::secrets_without_cluster(&config));
-                    }
-                    if let Some(cluster) = &self.cluster {
-                        cluster.follow_password(bus_settings::bus_secrets(&config), self.store.directory());
-                    }
-                }
+                "requirepass" => self.users.follow_password(&config.requirepass),
                 "maxmemory" | "maxmemory-clients" => {
                     client_memory::keep_all_to_limit(&self.clients, &config);
                     self.report_memory_left();
@@ -85,12 +77,13 @@ mod tests {
     #[test]
     fn the_secret_of_a_cluster_follows_requirepass_although_masterauth_has_the_old_password() {
         let test = TestNode::standalone();
-        let secret = || crate::bus_settings::bus_secrets(&test.node.config.snapshot()).current;
+        let secrets = crate::bus_settings::bus_secrets(&test.node.config, &test.node.users);
+        let password = secrets.join_password.expect("there is no cluster-secret");
         let mut client = test.client();
         assert_eq!(client.call("CONFIG SET masterauth one"), "OK");
-        let old = secret();
+        assert_eq!(password().as_deref(), Some("one"));
         assert_eq!(client.call("CONFIG SET requirepass two"), "OK");
-        assert!(!old.is_empty() && secret() != old);
+        assert_eq!(password().as_deref(), Some("two"));
     }
 
     #[test]

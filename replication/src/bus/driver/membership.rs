@@ -9,9 +9,10 @@ use holdfast_storage::store::Store;
 use tokio::sync::oneshot;
 
 use super::Driver;
+use super::member_key::make_key;
 use crate::bus::config::StartError;
 use crate::links::SharedIdentity;
-use crate::metadata_group::{GroupError, MetadataGroup};
+use crate::metadata_group::MetadataGroup;
 use crate::platform;
 use crate::stream::role::RoleOrder;
 
@@ -21,7 +22,10 @@ const ID_BYTES: usize = 20;
 impl Driver {
     /// Leaves this node's cluster for another one, which has admitted it.
     pub(super) async fn join(&mut self, cluster: ClusterId, seeds: &[NodeRecord]) -> Option<Input> {
-        let error = self.group.join(self.me.identity(), cluster, seeds).await.err()?;
+        let error = match self.fetch_key(cluster, seeds).await {
+            Ok(()) => self.group.join(self.me.identity(), cluster, seeds).await.err()?.into(),
+            Err(error) => error,
+        };
         tracing::error!(%error, %cluster, "this node cannot join the cluster that has admitted it; it tries again");
         Some(Input::JoinFailed(error.to_string()))
     }
@@ -82,7 +86,8 @@ pub(super) async fn found_cluster(
         incarnation: myself.incarnation,
         no_failover: myself.no_failover,
     };
-    group.found_cluster(identity, cluster, record).await.map_err(GroupError::into)
+    group.found_cluster(identity, cluster, record).await?;
+    make_key(me, store, cluster)
 }
 
 /// Random bytes, for example for an id.

@@ -9,6 +9,7 @@ use holdfast_ids::Incarnation;
 use holdfast_storage::store::Store;
 use tokio::sync::{Notify, mpsc, watch};
 
+use super::member_key::{kept_key, make_key};
 use super::membership::{found_cluster, random};
 use super::{Driver, as_the_core_sees};
 use crate::bus::config::{BusConfig, ServerCallbacks, StartError, check_secret};
@@ -27,6 +28,7 @@ use crate::status::Status;
 use crate::stream::shard_stream::{ShardStream, StreamConfig};
 use crate::transfer::MoveContext;
 use crate::wire::hello::Identity;
+use crate::wire::secrets::Membership;
 use crate::wire::start_book::own_start;
 
 /// At most this many events of connections wait for the driver; then the connections that have more wait.
@@ -56,10 +58,7 @@ impl Driver {
             follows: start.follows.clone(),
         };
         let metadata = store.directory().metadata();
-        let of_secrets = |source| StartError::Secrets { path: metadata.clone(), source };
-        let secrets = config.secrets.clone().with_earlier(store.directory()).map_err(of_secrets)?;
-        let identity = Identity::new(store.node_id(), secrets);
-        identity.secrets.keep(&metadata).map_err(of_secrets)?;
+        let identity = Identity::new(store.node_id(), config.secrets.clone());
         let (bus_port, certificates) = (config.announced.address.bus_port, config.certificates.clone());
         let me = SharedIdentity::new(Identity { start, bus_port, certificates, ..identity });
         let book = AddressBook::default();
@@ -119,6 +118,7 @@ impl Driver {
             Handle::new(status.clone(), request_sender, stream.byte_source.clone(), Some(cluster_part));
         let mut driver = Self {
             config,
+            secrets: me.identity().secrets,
             me,
             store,
             group,
@@ -162,12 +162,18 @@ async fn open_group(
 ) -> Result<MetadataGroup, StartError> {
     let directory = store.directory();
     let (path, timeout_ms) = (directory.metadata(), config.settings.node_timeout_ms);
+    // The group dials other members at once.
+    let (secrets, key) = (me.identity().secrets, kept_key(me, store)?);
+    secrets.set_membership(Membership { key, ..Membership::default() });
     let group = MetadataGroup::open(&path, directory.boot(), me.identity(), book.clone(), timeout_ms).await?;
-    if group.cluster().is_none() {
-        if directory.identity().in_group && !group.is_half_founded().await {
+    match group.cluster() {
+        Some(cluster) if directory.identity().in_group => secrets.set_membership(Membership { cluster, key }),
+        // The first start ended just after the founding.
+        Some(cluster) => make_key(me, store, cluster)?,
+        None if directory.identity().in_group && !group.is_half_founded().await => {
             return Err(StartError::MetadataLost { path });
         }
-        found_cluster(&group, me, store, myself).await?;
+        None => found_cluster(&group, me, store, myself).await?,
     }
     directory.set_in_group()?;
     Ok(group)

@@ -43,7 +43,7 @@ async fn open_with(store: Arc<Store>, directory: tempfile::TempDir, node_timeout
             ..Announced::default()
         },
         zone: Zone::default(),
-        secrets: Secrets::default(),
+        secrets: Secrets { join_password: Some(Arc::new(|| Some(String::new()))), ..Secrets::default() },
         certificates: Default::default(),
         settings: Settings { node_timeout_ms, ..Settings::default() },
         on_view: |_| (),

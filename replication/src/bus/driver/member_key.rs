@@ -1,0 +1,67 @@
+//! Makes, fetches and keeps the member key of a cluster without `cluster-secret`. [`crate::wire::secrets`]
+//! has the rules.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use holdfast_cluster::change::NodeRecord;
+use holdfast_ids::ClusterId;
+use holdfast_storage::store::Store;
+
+use super::Driver;
+use crate::bus::config::StartError;
+use crate::links::SharedIdentity;
+use crate::links::connect::connect;
+use crate::wire::frame::FrameKind;
+use crate::wire::member_key::MemberKey;
+use crate::wire::secrets::Membership;
+
+/// The key in this node's directory, if it uses one.
+pub(super) fn kept_key(me: &SharedIdentity, store: &Store) -> Result<Option<MemberKey>, StartError> {
+    if !me.identity().secrets.uses_member_key() {
+        return Ok(None);
+    }
+    let path = store.directory().metadata();
+    MemberKey::read(&path).map_err(|source| StartError::MemberKey { path, source })
+}
+
+/// Makes the key of a cluster that this node has founded. The key of its former cluster is gone then.
+pub(super) fn make_key(me: &SharedIdentity, store: &Store, cluster: ClusterId) -> Result<(), StartError> {
+    let key = me.identity().secrets.uses_member_key().then(MemberKey::random).transpose()?;
+    keep(me, store, Membership { cluster, key })
+}
+
+fn keep(me: &SharedIdentity, store: &Store, membership: Membership) -> Result<(), StartError> {
+    let path = store.directory().metadata();
+    MemberKey::write(membership.key, &path).map_err(|source| StartError::MemberKey { path, source })?;
+    me.identity().secrets.set_membership(membership);
+    Ok(())
+}
+
+impl Driver {
+    /// Gets the key of the cluster that has admitted this node from one of its members, and keeps it.
+    pub(super) async fn fetch_key(
+        &mut self,
+        cluster: ClusterId,
+        seeds: &[NodeRecord],
+    ) -> Result<(), StartError> {
+        let identity = self.me.identity();
+        if !identity.secrets.uses_member_key() {
+            return keep(&self.me, &self.store, Membership { cluster, key: None });
+        }
+        let mut why = "none is known".to_owned();
+        for seed in seeds.iter().filter(|seed| seed.id != identity.node) {
+            // Without cluster-secret all members are on this machine, whatever name they announce.
+            let ip: IpAddr = seed.address.ip.parse().unwrap_or(Ipv4Addr::LOCALHOST.into());
+            let address = SocketAddr::new(ip, seed.address.bus_port);
+            match connect(&identity, address, FrameKind::Metadata, Some(seed.id)).await {
+                // A seed may be joining, too.
+                Ok((connection, _)) => match connection.membership.filter(|its| its.cluster == cluster) {
+                    Some(membership) => return keep(&self.me, &self.store, membership),
+                    None => why = format!("{address} is in another cluster"),
+                },
+                Err(error) => why = error.to_string(),
+            }
+        }
+        Err(StartError::NoMemberKey(why))
+    }
+}
