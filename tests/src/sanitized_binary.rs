@@ -18,7 +18,7 @@ unsafe extern "C" {
 
 fn main() -> ExitCode {
     if std::env::args().nth(1).is_some_and(|word| word == "read-past-a-block") {
-        let block = vec![0; 16];
+        let block = Box::new([0; 16]);
         // SAFETY: none; a test checks that the sanitizer ends the process here.
         unsafe { lua_pushlstring(luaL_newstate(), block.as_ptr(), block.len() + 1) };
         return ExitCode::SUCCESS;

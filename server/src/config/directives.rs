@@ -543,7 +543,7 @@ mod tests {
     #[test]
     fn no_directive_that_keeps_strangers_out_is_ignored() {
         let guards = "bind protected-mode requirepass masterauth aclfile acl-pubsub-default rename-command unixsocketperm \
-            enable-debug-command enable-protected-configs tls-port tls-cluster tls-auth-clients \
+            enable-debug-command enable-protected-configs tls-port tls-cluster tls-replication tls-client-cert-file tls-auth-clients \
             tls-auth-clients-user tls-ca-cert-file tls-ca-cert-dir tls-protocols tls-ciphers tls-ciphersuites maxclients timeout \
             proto-max-bulk-len client-query-buffer-limit client-output-buffer-limit syslog-enabled socket-mark-id";
         for name in guards.split(' ') {
