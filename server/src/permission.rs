@@ -2,6 +2,7 @@
 //! for ACL LOG.
 
 use crate::client_line::{CallingClient, describe};
+use crate::command_table::arguments::is;
 use crate::command_table::errors::{CommandError, CommandResult};
 use crate::command_table::{Category, CommandId, Flag};
 use crate::node::Node;
@@ -46,12 +47,17 @@ pub fn check(node: &Node, session: &Session, subject: &Subject<'_>, place: Place
 /// A node that is cut off serves no data. But operators must be able to look at it, and to mend it from its
 /// own machine. For that it goes by the users that it knew last.
 #[cold]
-fn may_run_in_doubt(node: &Node, session: &Session, Subject { id, spec, .. }: &Subject<'_>) -> bool {
+fn may_run_in_doubt(node: &Node, session: &Session, Subject { id, spec, words, .. }: &Subject<'_>) -> bool {
     let from = session.info.address.ip();
     if sabotage::is_on(Switch::OldUsersTrusted) {
         true
     } else if uses_data(spec) || spec.is_in(Category::Scripting) || *id == CommandId::Exec {
         spec.has(Flag::Readonly) && node.config.snapshot().cluster_allow_reads_when_down
+    } else if matches!(id, CommandId::Sync | CommandId::Psync)
+        || *id == CommandId::HfArchive && words.get(1).is_some_and(|word| is(word, "BACKUP"))
+    {
+        // These copy all data.
+        false
     } else if spec.has(Flag::Admin) {
         from.is_loopback() || from == session.info.local_address.ip()
     } else {

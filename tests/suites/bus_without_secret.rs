@@ -115,3 +115,22 @@ fn after_default_is_switched_off_the_members_go_on_and_strangers_stay_out() {
         assert!(call(&mut cluster.client(node), "PING").starts_with("NOAUTH"));
     }
 }
+
+#[test]
+fn a_member_of_a_cluster_that_was_founded_with_a_secret_does_not_start_without_it() {
+    let options = [&USUAL[..], &["--cluster-secret", "a secret"]].concat();
+    let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "secret removed", 2, &options);
+    wait_for_reply(&cluster, 1, &format!("CLUSTER MEET 127.0.0.1 {}", cluster.nodes[0].port), "OK");
+    for node in [0, 1] {
+        wait_for_reply(&cluster, node, "CLUSTER INFO", "cluster_known_nodes:2");
+    }
+    let node = &mut cluster.nodes[0];
+    node.terminate();
+    node.add_options(&["--cluster-secret", ""]);
+    node.spawn();
+    assert!(
+        !node.wait().success() && node.log().contains("was founded with a cluster-secret"),
+        "{}",
+        node.log()
+    );
+}

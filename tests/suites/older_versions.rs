@@ -28,7 +28,8 @@ const SUITE: Suite = Suite {
 };
 /// Small files, and a log that has everything although its machine was switched off: the kept directories
 /// were copied from nodes that were killed.
-const OPTIONS: &[&str] = &["--wal-segment-size", "1mb", "--appendfsync", "always"];
+const OPTIONS: &[&str] =
+    &["--wal-segment-size", "1mb", "--appendfsync", "always", "--cluster-secret", "a secret"];
 /// The kept clusters know their nodes by these addresses.
 const HOST: Ipv4Addr = Ipv4Addr::new(127, 44, 0, 1);
 const FIRST_PORT: u16 = 19_901;

@@ -90,6 +90,11 @@ pub enum StartError {
         /// The address of one of them.
         ip: String,
     },
+    /// The cluster has had `cluster-secret` from its beginning, and so has no member key.
+    #[error(
+        "this node's cluster was founded with a cluster-secret, and the node has none. Give it that of the other members"
+    )]
+    SecretRemoved,
     /// The file with the member key failed.
     #[error("cannot read or write the file member-key in {}: {source}", path.display())]
     MemberKey {

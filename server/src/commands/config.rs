@@ -25,7 +25,9 @@ fn caller(node: &Node, session: &Session) -> Caller {
     let set_user = Subject { id, spec: id.spec_for(words), words, database: session.database() };
     Caller {
         manages_users: session.login.user.check(&set_user).is_ok(),
-        may_set_protected: node.config.snapshot().enable_protected_configs.allows(session.info.address.ip()),
+        // A node that is cut off may have missed the end of this user. An archive would outlast the doubt.
+        may_set_protected: !session.login.is_in_doubt
+            && node.config.snapshot().enable_protected_configs.allows(session.info.address.ip()),
     }
 }
 

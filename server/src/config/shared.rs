@@ -32,7 +32,7 @@ pub struct SharedConfig {
 pub struct Caller {
     /// Its user may run ACL SETUSER, so a password gives it nothing that it could not have.
     pub manages_users: bool,
-    /// `enable-protected-configs` allows its address.
+    /// `enable-protected-configs` allows its address, and this node can rely on its users.
     pub may_set_protected: bool,
 }
 
@@ -47,7 +47,7 @@ impl Caller {
 }
 
 const PROTECTED: &str = "can't set protected config. With enable-protected-configs local, connect to 127.0.0.1 on the node's \
-    machine. Otherwise change the configuration file, and restart the node";
+    machine, while it reaches its cluster. Otherwise change the configuration file, and restart the node";
 
 /// Why CONFIG SET has changed nothing, in Redis's words.
 #[derive(Debug, PartialEq, Eq)]

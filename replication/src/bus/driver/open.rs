@@ -66,6 +66,14 @@ impl Driver {
         let group_state = group.watch();
         let registry = group_state.borrow().registry.clone();
         check_secret(&config.secrets, &registry)?;
+        let Membership { cluster, key } = me.identity().secrets.membership();
+        if config.secrets.current.is_none() && key.is_none() {
+            // Only a password would be left, and the members would lose each other when that is revoked.
+            if registry.nodes.len() > 1 {
+                return Err(StartError::SecretRemoved);
+            }
+            make_key(&me, &store, cluster)?;
+        }
         let seed = u64::from_le_bytes(random::<8>()?);
         let cluster =
             Cluster::new(store.node_id(), myself, config.settings, as_the_core_sees(registry.clone()), seed);

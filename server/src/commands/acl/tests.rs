@@ -193,6 +193,8 @@ fn a_node_that_cannot_rely_on_its_users_serves_no_data_but_can_be_looked_at() {
         &mut client,
         "PUBLISH a b => CLUSTERDOWN…\nKEYS * => CLUSTERDOWN…\nPING => PONG\nCONFIG GET hz => [hz 10]",
     );
+    play(&mut client, "SYNC => CLUSTERDOWN Most voters…\nHF.ARCHIVE BACKUP => CLUSTERDOWN Most voters…");
+    assert!(client.call("CONFIG SET archive-keep 1").contains("can't set protected config"));
     let (here, elsewhere) = (([10, 0, 0, 1], 1).into(), ([10, 0, 0, 2], 1).into());
     client.session.info = test.node.clients.connect(elsewhere, here, 0);
     play(&mut client, "CONFIG GET hz => CLUSTERDOWN…\nCLUSTER INFO => cluster_state…");
