@@ -119,7 +119,9 @@ fn compare(servers: &[Server], grammar: &str, own: &[&str]) {
                         ask(&["EXEC"])
                     })
                     .collect();
-                let is_own = own.iter().any(|start| template.starts_with(start));
+                // Redis 7.0 takes this count. The newest peers refuse it.
+                let is_newer = template.starts_with("LREM") && first.parse() == Ok(i64::MIN);
+                let is_own = is_newer || own.iter().any(|start| template.starts_with(start));
                 if let [ours, redis] = &replies[..]
                     && !is_own
                     && !are_alike(ours, redis)

@@ -61,7 +61,11 @@ pub fn server(peer: &Peer, test: &str, options: &[&str]) -> Node {
 }
 
 pub fn lone_node(test: &str) -> Node {
-    Node::started(BINARY, &directory(test, "holdfast"), &["--wal-segment-size", "8mb"])
+    Node::started(
+        BINARY,
+        &directory(test, "holdfast"),
+        &["--wal-segment-size", "8mb", "--cluster-secret", "a secret"],
+    )
 }
 
 pub fn target_cluster(test: &str) -> ClusterUnderTest {
