@@ -185,6 +185,8 @@ fn random_rules_allow_what_they_allow_in_valkey_and_redis() {
             let some = if rng.u8(..4) == 0 { format!("({})", some.join(" ")) } else { some.join(" ") };
             let [ours, theirs] =
                 clients.each_mut().map(|client| call(client, &format!("ACL SETUSER app {some}")));
+            // The advice that follows is in our own words.
+            let [ours, theirs] = [&ours, &theirs].map(|reply| reply.split(" after the * ").next());
             assert_eq!(ours, theirs, "{peer}: {some}");
             let [ours, user] =
                 clients.each_mut().map(|client| call(client, "ACL LIST").replace(" alldbs", ""));
