@@ -104,7 +104,7 @@ fn cve_2022_24834_cjson_and_cmsgpack_check_their_sizes() {
     node.refuses("return cmsgpack.unpack_limit('\\1', 2^31, 2^32)", "greater than input length");
     let many = "local s, t = ('x'):rep(1e4):rep(1e4), {} for i = 1, 50 do t['k' .. i] = s end";
     node.refuses(&format!("{many} return cmsgpack.pack(t)"), "more than 512 MB");
-    node.refuses("return cjson.encode({[2^31] = 1})", "excessively sparse");
+    node.refuses("return cjson.encode({[2^31 - 1] = 1})", "excessively sparse");
     // Six bytes are written for each of these, and Redis counted them in 32 bits.
     assert_eq!(node.eval("return #cjson.encode(('\\0'):rep(1e5))"), Reply::Integer(600_002));
     node.refuses("return cjson.encode(('\\0'):rep(2^32 / 6 + 1))", "too large");
