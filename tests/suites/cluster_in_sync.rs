@@ -108,12 +108,13 @@ impl Shard<'_> {
             (!is_so || seen != ("1".into(), (true, "online".into())))
                 .then(|| format!("{waits_for} {sync} {seen:?}"))
         });
-        let (text, row) = self.status();
-        assert!(
-            row.contains(" in sync ")
-                && text.contains(&format!("writes wait for own_log + {}", self.address(self.replica))),
-            "{text}"
-        );
+        // A replica that was paused may be in sync before the voters have answered it again: the answers from
+        // before its pause grow too old just after it goes on.
+        let waits = format!("writes wait for own_log + {}", self.address(self.replica));
+        self.cluster.wait_until("status to say so", PATIENCE, || {
+            let (text, row) = self.status();
+            (!row.contains(" in sync ") || !text.contains(&waits)).then_some(text)
+        });
     }
 }
 

@@ -517,6 +517,7 @@ pub static DIRECTIVES: &[Directive] = &[
     row("notify-keyspace-events", ValueKind::KeyEvents, ""),
     integer("tracking-table-max-keys", 0, i64::MAX, "1000000"),
     integer("busy-reply-threshold", 0, i64::MAX, "5000").alias("lua-time-limit"),
+    integer("script-rollback-threshold", 1, i64::MAX, "5000"),
     flag("lua-enable-deprecated-api", "no")
         .alias("lua-enable-insecure-api")
         .fixed()

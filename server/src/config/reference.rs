@@ -199,6 +199,7 @@ const NOTES: &[(&str, &str)] = &[
         "latency-tracking",
         "Times are collected in any case, for LATENCY HISTOGRAM, in powers of two: a percentile is up to twice what it was.",
     ),
+    ("script-rollback-threshold", "holdfast's own. A higher `busy-reply-threshold` counts instead."),
     (
         "replica-lag-max",
         "holdfast's own. A write waits at most so long for a replica that no longer answers.",

@@ -549,8 +549,10 @@ settings! {
     commandlog_large_reply_max_len: u64 = "commandlog-large-reply-max-len",
     /// Whether CLUSTER SLOT-STATS shows memory, time and traffic of each slot, besides its number of keys.
     cluster_slot_stats_enabled: bool = "cluster-slot-stats-enabled",
-    /// Milliseconds after which a script is ended; 0 for never.
+    /// Milliseconds of processor time after which a script that has not written is ended; 0: no script is.
     busy_reply_threshold: u64 = "busy-reply-threshold",
+    /// Milliseconds of processor time after which a script that has written is ended and rolled back.
+    script_rollback_threshold: u64 = "script-rollback-threshold",
     /// Milliseconds from which an event's latency is remembered; 0 for none.
     latency_monitor_threshold: u64 = "latency-monitor-threshold",
     /// Whether INFO latencystats tells how long commands take.
