@@ -592,7 +592,11 @@ fn by_number(tokens: Vec<(SlotId, i64)>) -> Vec<(u16, i64)> {
 
 /// Slots as people read them: `0-99 200`.
 pub(crate) fn slots_text(slots: &[SlotRange]) -> String {
-    SlotRange::list(slots.iter().flat_map(|range| range.slots()))
+    let one = |range: &SlotRange| match range.first == range.last {
+        true => range.first.to_string(),
+        false => format!("{}-{}", range.first, range.last),
+    };
+    slots.iter().map(one).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]
