@@ -14,6 +14,7 @@ use holdfast_storage::platform::threads::{self, JoinHandle};
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 use crate::archive_state::{BackupObject, Health, Report};
+use crate::archived_setup::ArchivedSetup;
 use crate::config::Config;
 use crate::node::Node;
 use crate::platform;
@@ -160,6 +161,7 @@ fn upload(node: &Node) {
 struct Archive {
     objects: Arc<dyn Objects>,
     uploader: Uploader,
+    setup: ArchivedSetup,
     /// The deletion of old objects has a thread of its own: its listing may take longer than `archive-delay`.
     pruning: Option<JoinHandle<Result<Pruned>>>,
     /// When it began last, monotonic clock, ms, and with which `archive-keep`.
@@ -169,16 +171,25 @@ struct Archive {
 impl Archive {
     fn open(url: &str, key_file: &str) -> Result<Self> {
         let objects = holdfast_archive::platform::open(url, true, key_file)?;
-        Ok(Self { uploader: Uploader::new(objects.clone()), objects, pruning: None, pruned: None })
+        Ok(Self {
+            setup: ArchivedSetup::default(),
+            uploader: Uploader::new(objects.clone()),
+            objects,
+            pruning: None,
+            pruned: None,
+        })
     }
 
     fn step(&mut self, node: &Node, config: &Config) -> Result<bool> {
         if node.archive.is_asked.swap(false, Relaxed) {
             self.uploader.hurry();
+            self.setup.keeper.hurry();
         }
+        // First, so that a reader finds it with the log. The log does not wait if it fails.
+        let setup = self.setup.step(node, &*self.objects, self.uploader.progress.stretch);
         let has_more = self.uploader.step(&node.store, &|| role(node), settings(config))?;
         self.prune(config.archive_keep);
-        Ok(has_more)
+        setup.map(|()| has_more)
     }
 
     fn prune(&mut self, keep_days: u64) {
@@ -306,7 +317,9 @@ fn back_up(node: &Node, client: &Arc<ToClient>) -> Result<()> {
     let (mut uploader, mut first) = (Uploader::new(client.clone()), None);
     let (settings, mut taken_ms) =
         (Settings { delay_ms: 1000, index_bytes: u64::MAX, is_backup: true }, platform::monotonic_ms());
+    let mut setup = ArchivedSetup::default();
     while !client.0.is_closed() {
+        setup.step(node, &**client, uploader.progress.stretch)?;
         let uploaded = uploader.progress.uploaded_objects;
         let has_more = uploader.step(&node.store, &|| role(node), settings)?;
         let (stretch, archived) = (uploader.progress.stretch, uploader.progress.archived);

@@ -4,6 +4,9 @@
 /// `archive-key-file`.
 #[path = "archive/encryption.rs"]
 mod encryption;
+/// `holdfast undo`, and what a restore takes.
+#[path = "archive/undo.rs"]
+mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

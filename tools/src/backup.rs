@@ -11,6 +11,7 @@ use clap::Args;
 use holdfast_archive::contents::Mark;
 use holdfast_archive::names::{self, Object};
 use holdfast_archive::objects::Objects;
+use holdfast_archive::setup;
 use holdfast_ids::Lsn;
 use holdfast_server::time::utc;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -105,7 +106,10 @@ pub fn backup(arguments: &BackupArguments) -> Result<()> {
         began.elapsed().as_secs_f64(),
     );
     print_line(format!("{shards} as of {}: {bytes} in {seconds:.1} s", utc(mark.at_ms)));
-    print_line(format!("To bring it back: holdfast restore --archive {url} --until {name} --into HOST:PORT"));
+    print_line(format!(
+        "To bring it back: holdfast restore --archive {url} --cluster {cluster:.8} --until {name} --into HOST:PORT",
+        cluster = cluster.to_string()
+    ));
     Ok(())
 }
 
@@ -130,6 +134,10 @@ impl Backup {
             else {
                 continue;
             };
+            if setup::is_name(&name) {
+                self.objects.put(&name, bytes)?;
+                continue;
+            }
             let (stretch, object) = names::parse(&name)
                 .with_context(|| format!("{} has sent an object {name:?}", master.address))?;
             self.bar.inc(bytes.len() as u64);
