@@ -106,6 +106,8 @@ pub struct Figures {
     pub command_p99_us: u64,
     /// How long its last fsync took, microseconds.
     pub last_fsync_us: u64,
+    /// How long its fsyncs take if they are slow, milliseconds; else 0.
+    pub slow_fsync_ms: u64,
     /// Its archive.
     pub archive: Archive,
 }

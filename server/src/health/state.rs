@@ -284,6 +284,7 @@ pub fn figures(own: &Fields) -> Figures {
         commands_per_second: number("instantaneous_ops_per_sec").unwrap_or(0),
         command_p99_us: number("instantaneous_p99_usec").unwrap_or(0),
         last_fsync_us: number("log_last_fsync_us").unwrap_or(0),
+        slow_fsync_ms: number("log_slow_fsync_ms").unwrap_or(0),
         archive: Archive {
             url: text("archive_url"),
             state: text("archive_state"),

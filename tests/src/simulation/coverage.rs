@@ -72,7 +72,7 @@ const EFFECTS: [(&str, &str); 26] = [
 ];
 
 /// What the simulation itself counts, besides faults and effects.
-pub const CHECKS: [&str; 15] = [
+pub const CHECKS: [&str; 16] = [
     "digests-compared",
     "full-replays",
     "moments-restored",
@@ -88,6 +88,7 @@ pub const CHECKS: [&str; 15] = [
     "messages-heard",
     "members-used",
     "served-half-dead",
+    "slow-failovers",
 ];
 
 /// Counts by name.
