@@ -126,9 +126,11 @@ fn rest(ms: u64) {
 fn upload(node: &Node) {
     threads::lower_priority();
     let (mut report, mut archive) = (Report::default(), None::<Archive>);
+    let mut key_file = String::new();
     loop {
         let config = node.config.snapshot().clone();
-        if report.url != config.archive {
+        if report.url != config.archive || key_file != config.archive_key_file {
+            key_file.clone_from(&config.archive_key_file);
             (report, archive) = (Report { url: config.archive.clone(), ..Report::default() }, None);
         }
         if report.url.is_empty() {
@@ -141,7 +143,7 @@ fn upload(node: &Node) {
         node.archive.set_report(report.clone());
         let stepped = match &mut archive {
             Some(archive) => archive.step(node, &config),
-            None => Archive::open(&report.url).map(|opened| archive.replace(opened).is_none()),
+            None => Archive::open(&report.url, &key_file).map(|opened| archive.replace(opened).is_none()),
         };
         report.progress = archive.as_ref().map(|archive| archive.uploader.progress).unwrap_or_default();
         report.error = stepped.as_ref().err().map(ToString::to_string).unwrap_or_default();
@@ -165,8 +167,8 @@ struct Archive {
 }
 
 impl Archive {
-    fn open(url: &str) -> Result<Self> {
-        let objects = holdfast_archive::platform::open(url, true)?;
+    fn open(url: &str, key_file: &str) -> Result<Self> {
+        let objects = holdfast_archive::platform::open(url, true, key_file)?;
         Ok(Self { uploader: Uploader::new(objects.clone()), objects, pruning: None, pruned: None })
     }
 

@@ -1,5 +1,6 @@
 //! Limits what the commands of one transaction or script may add together. Their changes reach the log all at
-//! once, so until the last command is done all records stay in memory, and no key can be evicted.
+//! once, so until the last command is done all records stay in memory, and no key can be evicted. One
+//! that exceeds the limit is rolled back.
 
 use holdfast_ids::SlotId;
 use holdfast_storage::slots::LockedSlots;
@@ -13,7 +14,7 @@ use crate::node::Node;
 /// Most bytes of records, besides what the request itself has.
 const RECORD_BYTES_MAX: usize = 512 << 20;
 /// While the data exceed `maxmemory`, the commands may still add this part of it, besides a few times what
-/// the request itself has. So a transaction that began with enough memory is nearly never left half done.
+/// the request itself has. So a transaction that began with enough memory is nearly never rolled back.
 const EXCESS_PART: u64 = 16;
 const REQUEST_TIMES: usize = 4;
 
@@ -54,7 +55,7 @@ impl GroupLimit {
         let record_bytes = data.uncommitted_record_bytes();
         if record_bytes > RECORD_BYTES_MAX + self.request_bytes {
             let text = "ERR the changes of one transaction or script may take 512 MB, because they stay in memory until it is done";
-            return Err(CommandError::Text(text.into()));
+            return Err(CommandError::OwnLimit(text.into()));
         }
         let request_bytes = (REQUEST_TIMES * self.request_bytes) as u64;
         // A value that is renamed is in the records once more, and makes the data no larger. So records alone

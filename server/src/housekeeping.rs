@@ -128,7 +128,7 @@ pub async fn once_a_second(node: Arc<Node>) {
         platform::sleep_ms(1000).await;
         node.scripts.interrupt_late();
         assert!(
-            !node.scripts.is_stuck(platform::monotonic_ms()),
+            !node.scripts.is_stuck(platform::ThreadId::processor_ms),
             "a script still runs half a minute after it had to end, and cannot be interrupted: this node ends its process, so that a replica can take over"
         );
         let now_ms = platform::monotonic_ms();

@@ -3,8 +3,8 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
@@ -18,7 +18,7 @@ use crate::stats::Counter;
 const SLOT_USES_MAX: usize = 10_000;
 
 /// The error for a client whose script another client has killed.
-const BY_USER: &str = "Script killed by user with SCRIPT KILL.";
+const BY_USER: &str = "ERR Script killed by user with SCRIPT KILL.";
 /// How many scripts from EVAL are kept for EVALSHA. Those from SCRIPT LOAD are all kept.
 const EVALUATED_KEPT: usize = 500;
 /// Most bytes of these scripts together. The newest one is kept even if it is longer.
@@ -125,23 +125,33 @@ pub enum KillTarget {
     Functions,
 }
 
+/// How much of its thread's processor time a script may use. A machine that stalls ends no script.
+#[derive(Clone, Copy, Debug)]
+pub struct TimeLimit {
+    /// Milliseconds; 0: without limit.
+    pub ms: u64,
+    /// The setting that gives this limit, for the error.
+    pub setting: &'static str,
+}
+
 /// A running script.
 #[derive(Debug)]
 pub struct RunningScript {
     thread: ThreadId,
     began_ms: u64,
-    /// How long it may run, ms; 0: without limit.
-    limit_ms: u64,
-    /// The setting that gives this limit.
-    limit_setting: &'static str,
+    /// Its limit before its first write, and afterwards.
+    limits: [TimeLimit; 2],
+    /// The error with which a limit has ended it.
+    aborted: OnceLock<String>,
     stage: AtomicU8,
     kind: CodeKind,
     /// It has called a command, which has not ended yet.
     is_in_command: AtomicBool,
-    /// When [`Scripts::is_stuck`] last found it in a command, ms; 0: never.
+    /// Its processor time when [`Scripts::is_stuck`] last found it in a command, ms; 0: never.
     seen_in_command_ms: AtomicU64,
-    /// Whether it is counted in `long`.
-    is_long_running: AtomicBool,
+    /// The thread's processor time when the script was first counted in `long_running`, ms. That clock costs
+    /// a system call, so short scripts do not read it.
+    counted_from_ms: OnceLock<u64>,
     long_running: Arc<AtomicUsize>,
 }
 
@@ -151,11 +161,10 @@ const LONG_MS: u64 = 20;
 
 /// The script has changed nothing yet.
 const READS: u8 = 0;
-/// The script has changed something. SCRIPT KILL would leave its work half done, and is refused.
+/// The script has changed something. SCRIPT KILL is refused, as in Redis.
 const WRITES: u8 = 1;
 const KILLED: u8 = 2;
-/// The script has got to a slot that is just being handed over to another master. It has changed nothing, and
-/// begins again from the start.
+/// The script has got to a slot that it cannot have now, and begins again from the start.
 const BEGINS_AGAIN: u8 = 3;
 
 impl RunningScript {
@@ -165,7 +174,7 @@ impl RunningScript {
     /// The script was killed and may change nothing: the error for its client.
     pub fn begin_to_write(&self) -> Result<(), String> {
         match self.stage.compare_exchange(READS, WRITES, Ordering::Relaxed, Ordering::Relaxed) {
-            Err(KILLED) => Err(format!("ERR {BY_USER}")),
+            Err(KILLED) => Err(BY_USER.to_owned()),
             _ => Ok(()),
         }
     }
@@ -175,7 +184,7 @@ impl RunningScript {
         self.stage.load(Ordering::Relaxed) == WRITES
     }
 
-    /// Ends the script, so that its request can be run again. Only for a script that has changed nothing.
+    /// Ends the script, so that its request can be rolled back and run again.
     pub fn begin_again(&self) {
         let unless_killed = |stage: u8| (stage != KILLED).then_some(BEGINS_AGAIN);
         self.stage.fetch_update(Ordering::Relaxed, Ordering::Relaxed, unless_killed).ok();
@@ -195,25 +204,56 @@ impl RunningScript {
         result
     }
 
-    /// The reason when the script must end now. To be called often.
+    /// Ends the script with this error, whatever it does to catch it. Its request has to be rolled back.
+    pub fn abort(&self, error: String) {
+        self.aborted.get_or_init(|| error);
+    }
+
+    /// The error of [`Self::abort`].
+    pub fn aborted(&self) -> Option<&str> {
+        self.aborted.get().map(String::as_str)
+    }
+
+    /// The error when the script must end now. To be called often, and only by the script's own thread,
+    /// because a script that has been told so counts as not finished.
     pub fn must_end(&self) -> Option<String> {
-        let ran_ms = platform::monotonic_ms().saturating_sub(self.began_ms);
-        if ran_ms > LONG_MS && !self.is_long_running.swap(true, Ordering::Relaxed) {
-            self.long_running.fetch_add(1, Ordering::Relaxed);
+        if self.is_late() {
+            let TimeLimit { ms, setting } = self.limit();
+            self.abort(match self.kind {
+                CodeKind::Library => "ERR FUNCTION LOAD timeout".to_owned(),
+                _ => format!("ERR the script ran for longer than {setting} ({ms} ms) and was ended"),
+            });
         }
+        self.why_ended().map(str::to_owned)
+    }
+
+    fn why_ended(&self) -> Option<&str> {
         match self.stage.load(Ordering::Relaxed) {
-            KILLED => return Some(BY_USER.to_owned()),
-            BEGINS_AGAIN => return Some("the script begins again".to_owned()),
-            _ => {}
+            KILLED => Some(BY_USER),
+            BEGINS_AGAIN => Some("ERR the script begins again"),
+            _ => self.aborted(),
         }
-        (self.limit_ms > 0 && ran_ms > self.limit_ms).then(|| match self.kind {
-            CodeKind::Library => "FUNCTION LOAD timeout".to_owned(),
-            _ => {
-                format!(
-                    "the script ran for longer than {} ({} ms) and was ended",
-                    self.limit_setting, self.limit_ms
-                )
-            }
+    }
+
+    fn limit(&self) -> TimeLimit {
+        self.limits[usize::from(self.has_written())]
+    }
+
+    /// Whether the script has used more processor time than it may.
+    fn is_late(&self) -> bool {
+        let (ran_ms, limit_ms) = (platform::monotonic_ms().saturating_sub(self.began_ms), self.limit().ms);
+        if ran_ms <= LONG_MS {
+            return false;
+        }
+        let from_ms = self.count_as_long_running();
+        limit_ms > 0 && ran_ms > limit_ms && self.thread.processor_ms().saturating_sub(from_ms) > limit_ms
+    }
+
+    /// Returns the thread's processor time at the first call, ms.
+    fn count_as_long_running(&self) -> u64 {
+        *self.counted_from_ms.get_or_init(|| {
+            self.long_running.fetch_add(1, Ordering::Relaxed);
+            self.thread.processor_ms()
         })
     }
 
@@ -226,7 +266,7 @@ impl RunningScript {
 
 impl Drop for RunningScript {
     fn drop(&mut self) {
-        if *self.is_long_running.get_mut() {
+        if self.counted_from_ms.get().is_some() {
             self.long_running.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -376,33 +416,31 @@ impl Scripts {
         self.long_running.load(Ordering::Relaxed) > 0
     }
 
-    /// Begins a script. It may run for `limit_ms`, the value of `busy-reply-threshold`; 0: without limit.
+    /// Begins a script that may use `limit_ms` of processor time; 0: without limit.
     pub fn begin(&self, limit_ms: u64, kind: CodeKind) -> RunningGuard<'_> {
-        self.begin_with_limit(limit_ms, "busy-reply-threshold", kind)
+        self.begin_with_limits([TimeLimit { ms: limit_ms, setting: "its limit" }; 2], kind)
     }
 
-    /// Begins a script. It may run for `limit_ms` milliseconds (0: without limit), which the setting
-    /// `limit_setting` says.
-    pub fn begin_with_limit(
-        &self,
-        limit_ms: u64,
-        limit_setting: &'static str,
-        kind: CodeKind,
-    ) -> RunningGuard<'_> {
-        let (began_ms, stage) = (platform::monotonic_ms(), AtomicU8::new(READS));
-        let (is_in_command, seen_in_command_ms) = (AtomicBool::new(false), AtomicU64::new(0));
-        let (is_long_running, long_running) = (AtomicBool::new(false), self.long_running.clone());
+    /// Until the result is dropped, [`Self::has_long_running`] holds, for other work that keeps slots locked.
+    pub fn begin_long_work(&self) -> RunningGuard<'_> {
+        let running = self.begin(0, CodeKind::Library);
+        running.count_as_long_running();
+        running
+    }
+
+    /// Begins a script, with its limit before its first write and that afterwards.
+    pub fn begin_with_limits(&self, limits: [TimeLimit; 2], kind: CodeKind) -> RunningGuard<'_> {
         let running = Arc::new(RunningScript {
             thread: ThreadId::current(),
-            began_ms,
-            limit_ms,
-            limit_setting,
-            stage,
+            began_ms: platform::monotonic_ms(),
+            limits,
+            aborted: OnceLock::new(),
+            stage: AtomicU8::new(READS),
             kind,
-            is_in_command,
-            seen_in_command_ms,
-            is_long_running,
-            long_running,
+            is_in_command: AtomicBool::new(false),
+            seen_in_command_ms: AtomicU64::new(0),
+            counted_from_ms: OnceLock::new(),
+            long_running: self.long_running.clone(),
         });
         self.running.lock().push(running.clone());
         RunningGuard { scripts: self, running }
@@ -412,24 +450,26 @@ impl Scripts {
     /// takes long, it looks too seldom.
     pub fn interrupt_late(&self) {
         for running in &*self.running.lock() {
-            if running.must_end().is_some() {
+            if running.is_late() || running.why_ended().is_some() {
                 running.thread.interrupt();
             }
         }
     }
 
     /// Whether a script goes on long after it had to end. A single call of a C function cannot be
-    /// interrupted. The time that its commands take does not count. To be called once a second, with the time
-    /// of [`platform::monotonic_ms`].
-    pub fn is_stuck(&self, now_ms: u64) -> bool {
+    /// interrupted. The time that its commands take does not count. To be called once a second, with
+    /// [`ThreadId::processor_ms`].
+    pub fn is_stuck(&self, processor_ms: impl Fn(ThreadId) -> u64) -> bool {
         const MORE_MS: u64 = 30_000;
         let is_stuck = |running: &Arc<RunningScript>| {
+            let Some(from_ms) = running.counted_from_ms.get() else { return false };
+            let (used_ms, limit_ms) =
+                (processor_ms(running.thread).saturating_sub(*from_ms), running.limit().ms);
             if running.is_in_command.load(Ordering::Relaxed) {
-                running.seen_in_command_ms.store(now_ms, Ordering::Relaxed);
+                running.seen_in_command_ms.store(used_ms, Ordering::Relaxed);
             }
-            let had_to_end_ms = running.began_ms.saturating_add(running.limit_ms);
-            let since_ms = had_to_end_ms.max(running.seen_in_command_ms.load(Ordering::Relaxed));
-            running.limit_ms > 0 && now_ms.saturating_sub(since_ms) > MORE_MS
+            let since_ms = limit_ms.max(running.seen_in_command_ms.load(Ordering::Relaxed));
+            limit_ms > 0 && used_ms.saturating_sub(since_ms) > MORE_MS
         };
         self.running.lock().iter().any(is_stuck)
     }
@@ -471,7 +511,7 @@ impl Scripts {
             (false, _) => Ok(()),
             (true, true) => Err("NOTBUSY No scripts in execution right now."),
             (true, false) => Err(
-                "UNKILLABLE the script has written already, and half of its writes would stay. It is ended at busy-reply-threshold",
+                "UNKILLABLE the script has written already. It runs to its end, or is rolled back at script-rollback-threshold",
             ),
         }
     }
@@ -532,11 +572,24 @@ mod tests {
     fn a_script_is_not_stuck_because_its_command_takes_long() {
         let scripts = Scripts::default();
         let running = scripts.begin(1, CodeKind::Script);
-        let after = |seconds: u64| running.began_ms + 1000 * seconds;
+        let from_ms = running.count_as_long_running();
+        let after = |seconds: u64| move |_| from_ms + 1000 * seconds;
         running.run_command(|| assert!(!scripts.is_stuck(after(100))));
         // It still has to notice that its time is over.
         assert!(!scripts.is_stuck(after(101)));
         assert!(scripts.is_stuck(after(200)));
+    }
+
+    #[test]
+    fn only_a_scripts_own_processor_time_counts() {
+        let scripts = Scripts::default();
+        let running = scripts.begin(30, CodeKind::Script);
+        for _ in 0..3 {
+            std::thread::sleep(std::time::Duration::from_millis(40));
+            assert_eq!(running.must_end(), None);
+        }
+        while running.must_end().is_none() {}
+        assert!(running.aborted().is_some());
     }
 
     #[test]

@@ -19,6 +19,8 @@ mod disk_space;
 mod receive;
 /// Truncates the log and loads the slots again.
 mod truncate;
+/// Takes back what a transaction or script has changed.
+mod roll_back;
 /// What a checkpoint pass needs of the store.
 mod checkpoint_source;
 /// When checkpoints are made, and what of the log is released afterwards.

@@ -4,8 +4,8 @@
 //!
 //! This module does not decide who owns a slot. It makes sure that clients neither see nor change a slot
 //! while its owner is being decided. It deletes a slot's keys only when two conditions hold: a note among the
-//! slot's data says that it was moving ([`crate::slot_moves`]), and the caller's function, called while the
-//! slot is held, says that another shard owns it.
+//! slot's data ([`crate::slot_moves`]) or the registry says that it was moving, and the caller's function,
+//! called while the slot is held, says that another shard owns it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -471,6 +471,59 @@ pub fn finish_old_moves(store: &Store, owner: &dyn Fn(SlotId) -> SlotOwner) -> R
     }
     store.log().write_up_to(store.log().end().lsn)?;
     Ok(emptied)
+}
+
+/// Deletes the keys of those of `slots` that have moved to another shard without this log knowing of it,
+/// because its end was lost. `has_moved_out` is called while the slot is held. Returns the emptied slots.
+///
+/// # Errors
+/// When this node cannot write. The next call continues.
+pub fn finish_missed_moves(
+    store: &Store,
+    slots: impl Iterator<Item = SlotId>,
+    has_moved_out: &dyn Fn(SlotId) -> bool,
+) -> Result<Vec<SlotId>, TransferError> {
+    let (mut scratch, mut emptied) = (Scratch::default(), Vec::new());
+    for id in slots.filter(|id| store.slots().with(*id, |slot| slot.holds_keys())) {
+        change_as(store, id, &mut scratch, |set| {
+            if !set.has_moving() && has_moved_out(id) {
+                set.flush_moving_data(id);
+                delete_note(set, id, ORDERED)?;
+                emptied.push(id);
+            }
+            Ok(WriterNumber::MOVED_AWAY)
+        })?;
+    }
+    write_log(store)?;
+    Ok(emptied)
+}
+
+/// What a node lacks of slots that have moved to its shard.
+#[derive(Default, PartialEq, Eq, Debug)]
+pub struct LackingSlots {
+    /// It has not received these, or only a part of them.
+    pub not_received: Vec<SlotId>,
+    /// It has records of these, but no keys. They were empty, or have come back after an earlier time here.
+    pub empty: Vec<SlotId>,
+}
+
+impl LackingSlots {
+    /// Looks at these slots, which have moved to this node's shard. Waits for commands that hold them.
+    pub fn among(store: &Store, moved_in: &[SlotId]) -> Self {
+        let mut lacking = Self::default();
+        for &id in moved_in {
+            store.slots().with(id, |slot| {
+                let is_partial =
+                    matches!(MoveNote::of(slot.keyspace(DatabaseId::SYSTEM)), Some(MoveNote::In(_)));
+                if is_partial || slot.sequence() == SlotSequence::ZERO {
+                    lacking.not_received.push(id);
+                } else if !slot.holds_keys() {
+                    lacking.empty.push(id);
+                }
+            });
+        }
+        lacking
+    }
 }
 
 /// Notes that the slot is to move to the shard `to`. Returns the LSN up to which the log has to be committed

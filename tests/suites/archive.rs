@@ -1,6 +1,10 @@
 //! The archive, with real processes and a real S3 server: restore, undo, backups, who did what. The commands
 //! are those of docs/backup.md and docs/operations.md.
 
+/// `archive-key-file`.
+#[path = "archive/encryption.rs"]
+mod encryption;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};

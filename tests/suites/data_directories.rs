@@ -146,6 +146,66 @@ fn a_snapshot_of_a_lone_master_leads_only_when_an_operator_accepts_the_loss() {
     cluster.wait_until_whole();
 }
 
+/// The remedy of failure-modes.md for `may lack its shard's newest writes`.
+#[test]
+fn a_master_that_was_started_on_an_older_directory_leads_again_with_the_newer_one() {
+    let mut cluster = ClusterUnderTest::formed(SUITE, "newer_back", &[]);
+    let (key, replica) = (cluster.key_served_by(0, "directories"), cluster.replica_of(0, 0));
+    let directory = cluster.nodes[0].directory().to_owned();
+    let [backup, snapshot, newer] =
+        ["backup", "snapshot", "newer"].map(|name| cluster.directory().join(name));
+    let wait_for = |cluster: &ClusterUnderTest, command: &[&str], wanted: &str| {
+        cluster.wait_until(wanted, PATIENCE, || {
+            let reply = cluster.ask(0, command).flat();
+            (!reply.contains(wanted)).then_some(reply)
+        });
+    };
+    let start_on = |cluster: &mut ClusterUnderTest, other: &Path| {
+        cluster.kill9(0);
+        let aside = other.with_extension("aside");
+        for (from, to) in [(&*directory, &*aside), (other, &*directory), (&*aside, other)] {
+            std::fs::rename(from, to).unwrap();
+        }
+        cluster.restart(0);
+    };
+    let assert_refused = |cluster: &ClusterUnderTest| {
+        wait_for(cluster, &["INFO", "everything"], "log_may_lack_writes:1");
+        cluster.wait_until("status to say so", PATIENCE, || {
+            let port = cluster.nodes[0].port.to_string();
+            let shown =
+                text_of(&Command::new(SUITE.binary).args(["status", "--port", &port]).output().unwrap());
+            (!shown.contains("may lack its shard's newest writes")).then_some(shown)
+        });
+    };
+    assert!(cluster.nodes[replica].terminate().success());
+    wait_for(&cluster, &["SET", &key, "0"], "OK");
+    cluster.kill9(0);
+    copy(&directory, &backup);
+    cluster.restart(0);
+    // One copy is from an earlier start, and the other from the running one.
+    for (older, value) in [(&backup, "1"), (&snapshot, "2")] {
+        wait_for(&cluster, &["SET", &key, "between"], "OK");
+        if !older.exists() {
+            cluster.pause(0);
+            copy(&directory, older);
+            cluster.resume(0);
+        }
+        wait_for(&cluster, &["SET", &key, value], "OK");
+        // The voters hear how far the log goes.
+        std::thread::sleep(Duration::from_secs(2));
+        if !newer.exists() {
+            copy(&directory, &newer);
+        }
+        start_on(&mut cluster, older);
+        assert_refused(&cluster);
+        start_on(&mut cluster, older);
+        wait_for(&cluster, &["GET", &key], value);
+    }
+    // The directory that came back in the first round is an older one by now.
+    start_on(&mut cluster, &newer);
+    assert_refused(&cluster);
+}
+
 #[test]
 fn voters_remember_through_their_own_restart_how_far_the_log_of_a_master_without_replicas_went() {
     let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "remembered", 3, &["--appendfsync", "always"]);

@@ -233,9 +233,9 @@ fn a_result_that_the_disk_has_no_space_for_is_refused_and_changes_nothing() {
     for command in [&["SET", "a", "1"][..], commands[1], &["SET", "b", "2"]] {
         assert_eq!(client.call(command).text(), "QUEUED");
     }
-    let replies = client.call(&["EXEC"]).array();
-    assert!(replies[0].is_ok() && replies[1].is_error_code("MISCONF") && replies[2].is_ok(), "{replies:?}");
-    assert_eq!(client.call(&["EXISTS", "another"]).integer(), 0);
+    let aborted = client.call(&["EXEC"]).flat();
+    assert!(aborted.contains("EXECABORT") && aborted.contains("MISCONF"), "{aborted}");
+    assert_eq!(client.call(&["EXISTS", "a", "another", "b"]).integer(), 0);
     assert_eq!(client.call(&["STRLEN", "value"]).integer(), 20 << 20);
     assert_eq!(client.call(&["LLEN", "list"]).integer(), 1);
     // The log needs only the names for this.

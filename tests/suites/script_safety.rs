@@ -39,7 +39,7 @@ fn scripts_from_a_grammar_do_no_harm() {
     let seed = number("HOLDFAST_TEST_SEED").or(seconds.map(|_| fastrand::u64(..))).unwrap_or(1);
     println!("HOLDFAST_TEST_SEED={seed}");
     let time = Duration::from_secs(seconds.unwrap_or(if is_long_run() { 20 } else { 0 }));
-    let mut node = Sanitized::with(&["--busy-reply-threshold", "100"]);
+    let mut node = Sanitized::with(&["--busy-reply-threshold", "100", "--script-rollback-threshold", "100"]);
     let (mut rng, began, mut count) = (fastrand::Rng::with_seed(seed), Instant::now(), 0);
     while count < 300 || began.elapsed() < time {
         let input: Vec<u8> = (0..200).map(|_| rng.u8(..)).collect();

@@ -182,7 +182,8 @@ fn no_script_stops_the_node() {
         "local fields = '' for i = 0, 29 do fields = fields .. '[2^' .. i .. '] = 1,' end
         local t = loadstring('return {' .. fields .. '}')() assert(#t == 2^29)";
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let options = ["--io-threads", "2", "--busy-reply-threshold", "1000"];
+    let options =
+        ["--io-threads", "2", "--busy-reply-threshold", "1000", "--script-rollback-threshold", "1000"];
     let node = Node::started(SUITE.binary, directory.path(), &options);
     for script in [
         "while true do end",
@@ -235,7 +236,7 @@ fn no_script_stops_the_node() {
     ] {
         let began = Instant::now();
         let reply = node.client().call(&["EVAL", script, "0"]);
-        assert!(reply.to_string().contains("busy-reply-threshold (1000 ms)"), "{script}: {reply}");
+        assert!(reply.to_string().contains("-threshold (1000 ms)"), "{script}: {reply}");
         assert!(began.elapsed() < Duration::from_secs(60));
     }
     for script in [

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use holdfast_tests::cluster::{ClusterUnderTest, PATIENCE, Suite, text_of};
+use holdfast_tests::cluster::{ClusterUnderTest, PATIENCE, Suite, slot_of, text_of};
 use holdfast_tests::cluster_view;
 
 const SUITE: Suite = Suite {
@@ -129,6 +129,48 @@ fn when_the_newest_writes_are_lost_for_good_an_operator_lets_the_stale_replica_l
     assert!(!cluster.is_master(master), "it follows when it comes back after all");
     cluster.wait_replicas_caught_up();
     cluster.assert_equal_digests();
+}
+
+#[test]
+fn accept_loss_names_the_slots_that_moved_in_and_those_that_moved_out_can_come_back() {
+    let mut cluster = ClusterUnderTest::formed(SUITE, "moved", &[]);
+    let [(master, replica), (other, _), ..] = cluster.shards(0)[..] else { panic!("three shards") };
+    let (leaves, comes) = (cluster.key_served_by(master, "leaves"), cluster.key_served_by(other, "comes"));
+    let wait_for = |cluster: &ClusterUnderTest, node: usize, command: &[&str], wanted: &str| {
+        cluster.wait_until(&command.join(" "), LONG, || {
+            Some(cluster.ask(node, command).flat()).filter(|reply| reply != wanted)
+        });
+    };
+    let move_key = |cluster: &ClusterUnderTest, key: &str, from: usize, to: usize, value: &str| {
+        let slot = slot_of(key).to_string();
+        wait_for(
+            cluster,
+            from,
+            &["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &slot, &slot, "NODE", &cluster.id(to)],
+            "OK",
+        );
+        wait_for(cluster, to, &["GET", key], value);
+    };
+    assert!(cluster.ask(master, &["SET", &leaves, "old"]).is_ok());
+    assert!(cluster.ask(other, &["SET", &comes, "old"]).is_ok());
+    cluster.wait_caught_up(master, replica);
+    assert!(cluster.nodes[replica].terminate().success());
+    assert!(cluster.ask(master, &["SET", &leaves, "new"]).is_ok());
+    move_key(&cluster, &leaves, master, other, "new");
+    move_key(&cluster, &comes, other, master, "old");
+    cluster.kill9(master);
+    cluster.restart(replica);
+    let mut said = String::new();
+    cluster.wait_until("the loss to be accepted", LONG, || {
+        let arguments = ["cluster", "accept-loss", &cluster.addresses()[replica], "--yes"];
+        let output = Command::new(SUITE.binary).args(arguments).output().expect("the tool starts");
+        said = text_of(&output);
+        (!output.status.success()).then(|| said.clone())
+    });
+    assert!(said.contains(&format!("ALL keys of slots {} are LOST", slot_of(&comes))), "{said}");
+    cluster.wait_until_promoted(replica);
+    wait_for(&cluster, replica, &["DBSIZE"], "0");
+    move_key(&cluster, &leaves, other, replica, "new");
 }
 
 #[test]

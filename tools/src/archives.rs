@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
+use holdfast_archive::ArchiveError;
 use holdfast_archive::catalog::{self, Catalog};
 use holdfast_archive::objects::Objects;
 use holdfast_archive::stretch::Stretch;
@@ -41,9 +42,42 @@ pub struct ArchiveOptions {
     /// Do without this shard, or this stretch of its log (SHARD/STRETCH)
     #[arg(long, value_name = "SHARD", value_parser = parse_shard, help_heading = "Archive")]
     pub without: Vec<String>,
+    /// The keys of an encrypted archive.
+    #[command(flatten)]
+    pub keys: KeyOption,
     /// The login at the nodes.
     #[command(flatten)]
     pub login: Login,
+}
+
+/// The option of every command that opens an archive.
+#[derive(Args, Clone, Default)]
+pub struct KeyOption {
+    /// The keys of an encrypted archive or backup; default: the path that the node has as `archive-key-file`
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "HOLDFAST_ARCHIVE_KEY_FILE",
+        global = true,
+        help_heading = "Archive"
+    )]
+    pub archive_key_file: Option<String>,
+}
+
+impl KeyOption {
+    /// Opens the storage at this URL. `node` is the answer of a node whose key file is meant by default.
+    ///
+    /// # Errors
+    /// When the URL or the key file cannot be used.
+    pub fn open(&self, url: &str, creates: bool, node: Option<&Position>) -> Result<Arc<dyn Objects>> {
+        let file = self.archive_key_file.as_deref().or(node.map(|node| node.text("key_file")));
+        match holdfast_archive::platform::open(url, creates, file.unwrap_or_default()) {
+            Err(error @ ArchiveError::Key(_)) if self.archive_key_file.is_none() => {
+                bail!("{error}. That is the node's path; name a copy on this machine with --archive-key-file")
+            }
+            opened => Ok(opened?),
+        }
+    }
 }
 
 fn parse_shard(text: &str) -> Result<String, &'static str> {
@@ -160,7 +194,7 @@ impl ArchiveOptions {
                 eprintln!("warning: the archive may lack the newest writes: {trouble}");
             }
         }
-        let objects: Arc<dyn Objects> = holdfast_archive::platform::open(&url, false)?;
+        let objects = self.keys.open(&url, false, asked.as_ref())?;
         let mut clusters = catalog::clusters(&*objects).with_context(|| url.clone())?;
         clusters.retain(|cluster| {
             self.cluster.as_ref().is_none_or(|wanted| cluster.to_string().starts_with(wanted))

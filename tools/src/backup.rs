@@ -15,7 +15,7 @@ use holdfast_ids::Lsn;
 use holdfast_server::time::utc;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::archives::{DEFAULT_NODE, Position};
+use crate::archives::{DEFAULT_NODE, KeyOption, Position};
 use crate::login::Login;
 use crate::mark::{connect_to_masters, present_moment, store};
 use crate::nodes::NodeClient;
@@ -32,6 +32,8 @@ pub struct BackupArguments {
     /// Any node of the cluster, or a lone node
     #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_NODE)]
     node: String,
+    #[command(flatten)]
+    keys: KeyOption,
     #[command(flatten)]
     login: Login,
 }
@@ -53,8 +55,9 @@ struct Backup {
 pub fn backup(arguments: &BackupArguments) -> Result<()> {
     let (began, url) = (Instant::now(), &arguments.url);
     let mut masters = connect_to_masters(&arguments.node, &arguments.login)?;
-    let cluster = Position::ask(&mut masters[0], "POSITION")?.text("cluster").parse()?;
-    let objects = holdfast_archive::platform::open(url, true)?;
+    let first = Position::ask(&mut masters[0], "POSITION")?;
+    let cluster = first.text("cluster").parse()?;
+    let objects = arguments.keys.open(url, true, Some(&first))?;
     let is_free = objects.list(&names::complete_folder(cluster), "")?.is_empty();
     ensure!(
         is_free,

@@ -15,7 +15,7 @@ use holdfast_archive::plan::{Moment, plan};
 use holdfast_ids::{ClusterId, ShardId};
 use holdfast_server::time::utc;
 
-use crate::archives::{DEFAULT_NODE, Position, bring_up_to_date};
+use crate::archives::{DEFAULT_NODE, KeyOption, Position, bring_up_to_date};
 use crate::login::Login;
 use crate::nodes::{NodeClient, masters};
 use crate::print::print_line;
@@ -35,6 +35,8 @@ pub struct MarkArguments {
     /// The archive, if this machine has it under another URL than the nodes
     #[arg(long, value_name = "URL")]
     archive: Option<String>,
+    #[command(flatten)]
+    keys: KeyOption,
     #[command(flatten)]
     login: Login,
 }
@@ -64,7 +66,8 @@ pub fn mark(arguments: &MarkArguments) -> Result<()> {
         "{} has no archive. `holdfast backup URL` keeps one moment without one",
         masters[0].address
     );
-    let objects = holdfast_archive::platform::open(arguments.archive.as_deref().unwrap_or(own_url), false)?;
+    let objects =
+        arguments.keys.open(arguments.archive.as_deref().unwrap_or(own_url), false, Some(&first))?;
     let is_free = objects.get(&format!("{}/{name}", marks_folder(cluster)), None)?.is_none();
     ensure!(is_free, "there is a mark {name} already, and it stays: choose another name");
     let (mark, waited) = present_moment(&mut masters)?;

@@ -155,7 +155,7 @@ fn accept_outdated(dir: &Path, others: &[OtherMember], accept_loss: bool, out: &
     writeln!(
         out,
         "The data in {} are from before this node's last start: an older copy of the directory was put in its place. What was written since is \
-         not there.",
+         not there, and neither is any key of a slot that has moved to this shard since.",
         dir.display()
     )?;
     if let Some(other) = others.iter().find(|other| other.is_in_sync) {

@@ -118,6 +118,8 @@ pub struct Cluster {
     is_copy: bool,
     /// Since when the registry has had this start of the node.
     recorded_ms: Option<u64>,
+    /// Since when it has delayed the record of its start.
+    unrecorded_ms: Option<u64>,
     reported_role: Option<(ShardId, Epoch, Role)>,
     reported_fence: Option<(ShardId, Epoch)>,
     reported_down: Option<Option<DownReason>>,
@@ -193,6 +195,7 @@ impl Cluster {
             welcoming: BTreeMap::new(),
             is_copy: false,
             recorded_ms: None,
+            unrecorded_ms: None,
             reported_role: None,
             reported_fence: None,
             reported_down: None,
@@ -268,7 +271,7 @@ impl Cluster {
             Input::OwnRecord(myself) => {
                 if myself.incarnation != self.myself.incarnation {
                     // What another start was told does not hold for this one.
-                    (self.recorded_ms, self.reported_role) = (None, None);
+                    (self.recorded_ms, self.unrecorded_ms, self.reported_role) = (None, None, None);
                 }
                 self.myself = myself;
             }
@@ -456,6 +459,9 @@ impl Cluster {
             && record.incarnation == incarnation
             && record.no_failover == no_failover
         {
+            return;
+        }
+        if record.incarnation != incarnation && self.delays_own_start(now_ms, out) {
             return;
         }
         let follows = self.myself.follows.clone();

@@ -55,7 +55,7 @@ pub fn can_be_made(change: &Change, registry: &Registry) -> bool {
 mod tests {
     use std::vec::Vec;
 
-    use holdfast_ids::{Epoch, Incarnation};
+    use holdfast_ids::Epoch;
 
     use super::*;
     use crate::testing::{apply_ok, lone, node_id, record, slots};
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn a_master_that_has_started_again_counts_as_another_copy_only_once_it_leads() {
-        let mut register = ShardRegister::new(node_id(1), Incarnation(1), Epoch(4));
+        let mut register = ShardRegister::new(node_id(1), Epoch(4));
         register.replicas.insert(node_id(2));
         let report = |fence, trusted| {
             Some(LogReport { fence: Epoch(fence), whole: true, trusted, ..LogReport::default() })

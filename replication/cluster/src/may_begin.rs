@@ -39,7 +39,7 @@ pub fn may_begin_epoch(shard: ShardId, register: &ShardRegister, log: &LogReport
 
 #[cfg(test)]
 mod tests {
-    use holdfast_ids::{Epoch, Incarnation, LogPoint, Lsn};
+    use holdfast_ids::{Epoch, LogPoint, Lsn};
 
     use super::*;
     use crate::testing::{node_id, shard_id};
@@ -47,7 +47,7 @@ mod tests {
     #[test]
     fn a_master_whose_data_may_lack_writes_leads_only_after_an_election() {
         let shard = shard_id(1);
-        let alone = ShardRegister::new(node_id(1), Incarnation(1), Epoch(5));
+        let alone = ShardRegister::new(node_id(1), Epoch(5));
         let register = ShardRegister { replicas: [node_id(2)].into(), ..alone.clone() };
         let written = LogPoint { epoch: Epoch(4), lsn: Lsn(100) };
         let booted = LogReport { shard, fence: Epoch(4), written, ..LogReport::default() };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::vec;
 use std::vec::Vec;
 
-use holdfast_ids::{Incarnation, LogPoint, Lsn};
+use holdfast_ids::{LogPoint, Lsn};
 
 use super::*;
 use crate::testing::{node_id, shard_id};
@@ -18,7 +18,7 @@ fn rules() -> Rules {
 
 /// Shard 1: master 1, replicas 2, 3, 4.
 fn register() -> ShardRegister {
-    let mut register = ShardRegister::new(node_id(1), Incarnation(1), Epoch(5));
+    let mut register = ShardRegister::new(node_id(1), Epoch(5));
     register.replicas = [2, 3, 4].map(node_id).into();
     register.write_ack = WriteAck::Local;
     register

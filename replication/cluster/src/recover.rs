@@ -143,18 +143,19 @@ fn register_after(
 ) -> ShardRegister {
     let mut in_sync: BTreeSet<NodeId> = left.intersection(&register.in_sync).copied().collect();
     in_sync.insert(master);
-    let incarnations = register.incarnations.iter().filter(|(node, _)| in_sync.contains(node));
     ShardRegister {
         epoch,
         master,
         replicas: left.iter().copied().filter(|node| *node != master).collect(),
-        incarnations: incarnations.map(|(node, incarnation)| (*node, *incarnation)).collect(),
+        incarnations: BTreeMap::new(),
         in_sync,
         pending: None,
         write_ack: register.write_ack,
         unclean_failover: register.unclean_failover,
         unclean_epoch: register.unclean_epoch,
         generation: register.generation,
+        // The lost voters may have decided later moves.
+        moved: Vec::new(),
     }
 }
 

@@ -158,7 +158,7 @@ impl Registry {
             }
             Change::BeginElection { shard, expected, candidate } => {
                 let epoch = self.current_epoch.next();
-                self.register(*shard, expected)?.begin_election(epoch, *candidate)?;
+                self.with_election(*shard, expected, |register| register.begin_election(epoch, *candidate))?;
                 self.current_epoch = epoch;
                 Ok(Outcome::Epoch(epoch))
             }
@@ -184,7 +184,7 @@ impl Registry {
             }
             Change::AcceptLoss { shard, expected, node } => {
                 let epoch = self.current_epoch.next();
-                self.register(*shard, expected)?.accept_loss(epoch, *node)?;
+                self.with_election(*shard, expected, |register| register.accept_loss(epoch, *node))?;
                 self.current_epoch = epoch;
                 Ok(Outcome::Epoch(epoch))
             }
@@ -197,7 +197,10 @@ impl Registry {
                 let was = core::mem::replace(&mut register.unclean_failover, *allowed);
                 Ok(if was == *allowed { Outcome::Unchanged } else { Outcome::Done })
             }
-            Change::SetInSync { shard, expected, from, to } => self.set_in_sync(*shard, expected, from, to),
+            Change::SetInSync { shard, expected, from, to } => {
+                self.register(*shard, expected)?.set_in_sync(*shard, from, to.clone())?;
+                Ok(Outcome::Done)
+            }
             Change::SetVoters { from, to } => self.set_voters(from, to),
             Change::SetStandbys { from, to } => self.set_standbys(from, to),
             Change::ConfirmVoters { voters_version } => self.confirm_voters(*voters_version),
@@ -233,21 +236,22 @@ impl Registry {
         self.nodes.get(&node).ok_or(Refusal::UnknownNode(node))
     }
 
-    fn set_in_sync(
+    /// Has `begin` begin an election. Unless that replaces another one, the members' starts are noted.
+    fn with_election(
         &mut self,
         shard: ShardId,
         expected: &Expected,
-        from: &BTreeSet<NodeId>,
-        to: &BTreeSet<NodeId>,
-    ) -> Result<Outcome, Refusal> {
-        let incarnations: Vec<_> =
-            to.iter().filter_map(|id| self.nodes.get(id)).map(|n| (n.id, n.incarnation)).collect();
+        begin: impl FnOnce(&mut ShardRegister) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        let in_sync = self.register(shard, expected)?.in_sync.clone();
+        let starts = in_sync.iter().filter_map(|id| Some((*id, self.nodes.get(id)?.incarnation))).collect();
         let register = self.register(shard, expected)?;
-        register.set_in_sync(shard, from, to.clone())?;
-        for (node, incarnation) in incarnations {
-            register.incarnations.entry(node).or_insert(incarnation);
+        let is_first = !register.is_electing();
+        begin(register)?;
+        if is_first {
+            register.incarnations = starts;
         }
-        Ok(Outcome::Done)
+        Ok(())
     }
 
     fn set_config_epoch(&mut self, node: NodeId, epoch: Epoch) -> Result<Outcome, Refusal> {

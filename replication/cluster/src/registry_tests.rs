@@ -361,7 +361,6 @@ fn a_shrink_and_a_promotion_cannot_both_win() {
     apply_ok(&mut r, grow.clone());
     refusal(&mut r, grow);
     let expected = r.shards[&shard].expected();
-    assert_eq!(r.shards[&shard].incarnations.len(), 2);
     let strangers = BTreeSet::from([node_id(1), node_id(9)]);
     refusal(&mut r, Change::SetInSync { shard, expected, from: to.clone(), to: strangers });
     refusal(
@@ -629,4 +628,38 @@ fn a_forgotten_node_may_reset_itself() {
     assert!(refusal(&mut registry, Change::ResetNode { node: node_id(99) }).contains("Unknown node"));
     let before = cluster(3, 1);
     assert_eq!(registry.apply(&leave(&before, node_id(4))), Outcome::Unchanged);
+}
+
+#[test]
+fn an_election_remembers_the_starts_that_can_have_acknowledged_writes() {
+    let (mut r, shard, master) = (cluster(3, 1), shard_id(1), node_id(1));
+    let start =
+        |r: &mut Registry, number| r.nodes.get_mut(&master).unwrap().incarnation = Incarnation(number);
+    let last = |r: &Registry| r.shards[&shard].last_acknowledging_start(master);
+    for first in [10, 20] {
+        start(&mut r, first);
+        assert_eq!(last(&r), None, "any start may acknowledge now");
+        for later in [first + 1, first + 2] {
+            let expected = r.shards[&shard].expected();
+            apply_ok(&mut r, Change::BeginElection { shard, expected, candidate: None });
+            start(&mut r, later);
+            assert_eq!(last(&r), Some(Incarnation(first)));
+        }
+        assert_eq!(r.shards[&shard].last_acknowledging_start(node_id(4)), None, "it is not in sync");
+        let expected = r.shards[&shard].expected();
+        apply_ok(&mut r, Change::Promote { shard, expected, master });
+    }
+}
+
+#[test]
+fn a_slot_counts_as_moved_until_an_operator_gives_it_away_without_its_keys() {
+    let (mut r, from, to) = (cluster(3, 1), shard_id(1), shard_id(2));
+    let (source, target) = (r.shards[&from].expected(), r.shards[&to].expected());
+    apply_ok(&mut r, Change::MoveSlots { slots: [slots(1, 2)].into(), from, source, to, target });
+    apply_ok(&mut r, Change::UnassignSlots { slots: [slots(2, 3)].into() });
+    apply_ok(&mut r, Change::AssignSlots { node: node_id(3), slots: [slots(2, 3)].into() });
+    let all: Vec<_> = slots(0, 3).slots().collect();
+    assert_eq!((r.moved_in(from), r.moved_in(to)), (Vec::new(), [all[1]].into()));
+    let moved_out = |shard| all.iter().map(|slot| r.has_moved_out(shard, *slot)).collect::<Vec<_>>();
+    assert_eq!([moved_out(from), moved_out(to)], [[false, true, false, false], [false; 4]]);
 }

@@ -1,10 +1,11 @@
 //! A shard's register: epoch, master, replicas, in-sync set, incarnations, and the election or handover under
-//! way. It changes by compare-and-set only; this file has the rules for that and the refusals. It knows no
-//! slots and no addresses.
+//! way. It changes by compare-and-set only; this file has the rules for that and the refusals. It knows
+//! neither addresses nor which slots the shard owns.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 
-use holdfast_ids::{Epoch, Incarnation, NodeId, ShardId};
+use holdfast_ids::{Epoch, Incarnation, NodeId, ShardId, SlotRange};
 
 use crate::change::{Expected, Refusal};
 use crate::in_sync::WriteAck;
@@ -50,7 +51,8 @@ pub struct ShardRegister {
     pub replicas: BTreeSet<NodeId>,
     /// Members that have every acknowledged write; always contains the master.
     pub in_sync: BTreeSet<NodeId>,
-    /// The incarnation that each member of the in-sync set had when it was admitted.
+    /// The recorded start of each member of the in-sync set when the last election began, or the first of
+    /// several in a row ([`Self::last_acknowledging_start`]).
     pub incarnations: BTreeMap<NodeId, Incarnation>,
     /// The election or handover under way, if any.
     pub pending: Option<Pending>,
@@ -66,22 +68,26 @@ pub struct ShardRegister {
     /// begins or ends, when the in-sync set is confirmed, and when a member starts again. A delayed proposal
     /// is therefore void even when everything else has returned to the same values.
     pub generation: u64,
+    /// The slots that have moved to this shard or away from it, unless an operator has assigned or removed
+    /// them since. A member that leads without the newest writes may not know of these moves.
+    pub moved: Vec<SlotRange>,
 }
 
 impl ShardRegister {
     /// The register of a shard whose only member is `master`.
-    pub fn new(master: NodeId, incarnation: Incarnation, epoch: Epoch) -> Self {
+    pub fn new(master: NodeId, epoch: Epoch) -> Self {
         Self {
             epoch,
             master,
             replicas: BTreeSet::new(),
             in_sync: BTreeSet::from([master]),
-            incarnations: BTreeMap::from([(master, incarnation)]),
+            incarnations: BTreeMap::new(),
             pending: None,
             write_ack: WriteAck::InSync,
             unclean_failover: false,
             unclean_epoch: Epoch::ZERO,
             generation: 0,
+            moved: Vec::new(),
         }
     }
 
@@ -117,6 +123,18 @@ impl ShardRegister {
             Some(Pending::Election { epoch, .. }) => epoch,
             _ => self.epoch,
         }
+    }
+
+    /// Whether an election is under way.
+    pub fn is_electing(&self) -> bool {
+        matches!(self.pending, Some(Pending::Election { .. }))
+    }
+
+    /// During an election: the last start of this member of the in-sync set that can have acknowledged a
+    /// write. Later starts were fenced from their beginning. So the directory of this start has all that the
+    /// member has acknowledged, even if the node has run on an older one since.
+    pub fn last_acknowledging_start(&self, node: NodeId) -> Option<Incarnation> {
+        self.incarnations.get(&node).copied().filter(|_| self.is_electing())
     }
 
     /// The comparison of every compare-and-set: refuses the change when the register differs from what the
@@ -163,8 +181,7 @@ impl ShardRegister {
     /// anyway, and in a shard of one member no other log can differ.
     pub fn begin_epoch_after_restart(&mut self, node: NodeId, epoch: Epoch) -> bool {
         debug_assert!(epoch > self.epoch);
-        let is_electing = matches!(self.pending, Some(Pending::Election { .. }));
-        if self.master != node || self.replicas.is_empty() || is_electing {
+        if self.master != node || self.replicas.is_empty() || self.is_electing() {
             return false;
         }
         self.epoch = epoch;
@@ -227,7 +244,6 @@ impl ShardRegister {
                 // The old master answers its clients as soon as the new one has everything. The other members
                 // may lack the end of the log.
                 self.in_sync = BTreeSet::from([old]);
-                self.incarnations.retain(|node, _| [old, winner].contains(node));
             }
             self.in_sync.insert(winner);
         }
@@ -243,12 +259,11 @@ impl ShardRegister {
     /// winner's.
     pub fn promote_unclean(&mut self, shard: ShardId, winner: NodeId) -> Result<(), Refusal> {
         let is_allowed = self.unclean_failover || self.loss_is_accepted();
-        if !is_allowed || !matches!(self.pending, Some(Pending::Election { .. })) {
+        if !is_allowed || !self.is_electing() {
             return Err(Refusal::UncleanNotAllowed(shard));
         }
         self.promote(shard, winner)?;
         self.in_sync = BTreeSet::from([winner]);
-        self.incarnations.retain(|node, _| *node == winner);
         self.unclean_epoch = self.epoch;
         Ok(())
     }
@@ -268,7 +283,6 @@ impl ShardRegister {
         if self.in_sync != *from || !to.contains(&self.master) || to.iter().any(|&n| !self.has_member(n)) {
             return Err(Refusal::InSyncSetChanged);
         }
-        self.incarnations.retain(|node, _| to.contains(node));
         self.in_sync = to;
         self.begin_generation();
         Ok(())

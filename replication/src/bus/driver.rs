@@ -18,7 +18,7 @@ use holdfast_cluster::message::Whereabouts;
 use holdfast_cluster::orders::{Done, Job};
 use holdfast_cluster::registry::Registry;
 use holdfast_cluster::view::View;
-use holdfast_ids::NodeId;
+use holdfast_ids::{Incarnation, NodeId};
 use holdfast_storage::store::Store;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -106,6 +106,8 @@ pub struct Driver {
     remembered_logs: watch::Sender<RememberedLogs>,
     /// The data directory notes, or is about to, that this start is recorded.
     is_start_noted: bool,
+    /// The starts that this directory's data are from, after it was found to be older than a later start.
+    starts_of_data: Vec<Incarnation>,
     look_ups: LookUps,
     last_slow_tick_ms: u64,
     /// A hundred milliseconds after the last tick at the latest; earlier when the core asks for it.

@@ -2,7 +2,7 @@
 //! group for. The test plays the replicas.
 
 use holdfast_cluster::shard_register::ShardRegister;
-use holdfast_ids::{Incarnation, SlotSequence};
+use holdfast_ids::SlotSequence;
 use holdfast_storage::slots::Slot;
 
 use super::*;
@@ -21,7 +21,7 @@ fn progress_at(written: Lsn) -> ReplicaProgress {
 
 /// The register of the shard that node 1 leads.
 fn register(in_sync: &[u8], generation: u64) -> ShardRegister {
-    let register = ShardRegister::new(NodeId([1; 20]), Incarnation(1), Epoch(1));
+    let register = ShardRegister::new(NodeId([1; 20]), Epoch(1));
     ShardRegister { in_sync: ids(in_sync), generation, ..register }
 }
 

@@ -324,7 +324,11 @@ impl RoleKeeper {
                 tracing::warn!(%shard, was = %store.shard_id(), "this node is the master of another shard now, and starts with no data");
                 store.restart_as_empty_member(me, shard, Lsn::ZERO, Vec::new())?;
             }
-            store.use_outdated()?;
+            if store.use_outdated()? {
+                tracing::warn!(
+                    "these data are from before this node's last start, and an operator has accepted that: this node leads with them"
+                );
+            }
             if store.is_damaged() {
                 return Err(RoleError::Damaged);
             }

@@ -248,7 +248,7 @@ async fn a_record_that_takes_longer_than_the_node_timeout_to_send_arrives() {
 async fn a_replica_that_was_away_shortly_gets_only_the_missing_part_of_the_log() {
     let (mut master, mut replica) = (node(1, 1 << 30).await, node(2, 1 << 30).await);
     master.leads(1).await;
-    let register = ShardRegister::new(master.id, Incarnation(1), Epoch(1));
+    let register = ShardRegister::new(master.id, Epoch(1));
     master.replicas.set_members([replica.id].into(), &ShardRegister { generation: 1, ..register });
     master.fill(0..100);
     replica.follows(&master, 1).await;
@@ -450,7 +450,7 @@ async fn a_waiting_write_keeps_the_stricter_rule_after_write_ack_local() {
     let members = BTreeSet::from([master.id, replica]);
     master.replicas.set_role(ReplicationRole::Master(master.id));
     master.replicas.set_write_ack(WriteAck::InSync);
-    let register = ShardRegister::new(master.id, Incarnation(1), Epoch(1));
+    let register = ShardRegister::new(master.id, Epoch(1));
     let register = ShardRegister { in_sync: members, generation: 1, ..register };
     master.replicas.set_members(BTreeSet::from([replica]), &register);
     let progress_at = |written| ReplicaProgress { written, durable: Lsn::ZERO, applied: written };

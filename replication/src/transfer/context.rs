@@ -7,9 +7,11 @@ use std::sync::Arc;
 use holdfast_cluster::change::{Change, Expected, Outcome};
 use holdfast_cluster::registry::Registry;
 use holdfast_cluster::slot_move::{MoveOutcome, move_outcome, voiding_change};
-use holdfast_ids::{Lsn, NodeId, ShardId, SlotId, SlotRange};
+use holdfast_ids::{Epoch, Lsn, NodeId, ShardId, SlotId, SlotRange};
 use holdfast_storage::log::AppendError;
-use holdfast_storage::transfer::{SlotOwner, finish_old_moves};
+use holdfast_storage::transfer::{
+    LackingSlots, SlotOwner, TransferError, finish_missed_moves, finish_old_moves,
+};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -214,6 +216,34 @@ impl MoveContext {
         }
     }
 
+    /// Ends the moves that were interrupted, and those that an unclean failover has taken out of the log.
+    /// Returns the number of slots that the former have left empty.
+    fn finish_moves(&self) -> Result<usize, TransferError> {
+        let (store, registry) = (&self.member.store, self.registry());
+        let (emptied, shard) = (finish_old_moves(store, &|slot| self.owner_of(slot))?, store.shard_id());
+        let unclean_epoch =
+            registry.shards.get(&shard).map_or(Epoch::ZERO, |register| register.unclean_epoch);
+        if unclean_epoch > Epoch::ZERO {
+            let lost = LackingSlots::among(store, &registry.moved_in(shard)).not_received;
+            if unclean_epoch == store.log().epoch() && !lost.is_empty() {
+                tracing::warn!(
+                    slots = SlotRange::list(lost),
+                    "these slots have moved to this shard while this node was out of sync: the keys that they had are lost"
+                );
+            }
+            let slots = registry.moved(shard).filter(|slot| registry.has_moved_out(shard, *slot));
+            let missed =
+                finish_missed_moves(store, slots, &|slot| self.registry().has_moved_out(shard, slot))?;
+            if !missed.is_empty() {
+                tracing::warn!(
+                    slots = SlotRange::list(missed),
+                    "these slots have moved to other shards while this node was out of sync: its old keys of them are dropped"
+                );
+            }
+        }
+        Ok(emptied)
+    }
+
     /// Ends interrupted moves, whenever this node begins to lead, a slot's owner changes, or a move has
     /// ended.
     pub async fn end_interrupted_moves(self: Arc<Self>) {
@@ -227,7 +257,7 @@ impl MoveContext {
             is_due |= now != seen;
             if is_due && now.is_some() {
                 let context = self.clone();
-                let work = move || finish_old_moves(&context.member.store, &|slot| context.owner_of(slot));
+                let work = move || context.finish_moves();
                 match platform::spawn_blocking(work).await {
                     Ok(Ok(emptied)) => {
                         is_due = false;

@@ -592,11 +592,7 @@ fn by_number(tokens: Vec<(SlotId, i64)>) -> Vec<(u16, i64)> {
 
 /// Slots as people read them: `0-99 200`.
 pub(crate) fn slots_text(slots: &[SlotRange]) -> String {
-    let one = |range: &SlotRange| match range.first == range.last {
-        true => range.first.to_string(),
-        false => format!("{}-{}", range.first, range.last),
-    };
-    slots.iter().map(one).collect::<Vec<_>>().join(" ")
+    SlotRange::list(slots.iter().flat_map(|range| range.slots()))
 }
 
 #[cfg(test)]

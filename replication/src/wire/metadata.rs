@@ -368,6 +368,8 @@ struct ShardRegisterDef {
     #[serde(with = "super::pack")]
     unclean_epoch: Epoch,
     generation: u64,
+    #[serde(with = "super::pack", default)]
+    moved: Vec<SlotRange>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -88,9 +88,13 @@ pub enum CommandError {
     CrossSlot,
     /// The part of a partitioned sorted set cannot answer just now. The node that asked tries again.
     TryAgain,
-    /// A script has got to a slot that is just being handed over to another master. Nothing was changed. The
-    /// request is run again, so no client sees this error.
+    /// A script has got to a slot that is in use, or just being handed over to another master. The request is
+    /// rolled back and run again, so no client sees this error.
     SlotClosed,
+    /// A limit that Redis does not have, with the whole text.
+    OwnLimit(Cow<'static, str>),
+    /// A transaction or script has met a limit on its way, and has to be rolled back. With the whole text.
+    Aborted(Box<str>),
     /// The cluster cannot serve requests.
     ClusterDown,
     /// The cluster is down, and this node only answers reads (`cluster-allow-reads-when-down`).
@@ -122,6 +126,12 @@ pub enum CommandError {
 const _: () = assert!(size_of::<CommandError>() <= 32);
 
 impl CommandError {
+    /// Whether Redis would not stop halfway through a transaction or script for this. Then holdfast does not
+    /// either: it takes back what was done ([`Self::Aborted`]).
+    pub fn aborts_group(&self) -> bool {
+        matches!(self, Self::OwnLimit(_) | Self::Aborted(_) | Self::Oom | Self::Misconf(_) | Self::NoReplicas)
+    }
+
     /// Error for `arguments` that begin with an unknown command name. [`Self::Http`] if that name shows that
     /// the client speaks HTTP.
     pub fn unknown_command(arguments: Arguments<'_>) -> Self {
@@ -178,7 +188,7 @@ impl CommandError {
 
     /// Error for `what`, which is longer than the `bytes_max` that fit in a log record.
     pub fn too_long(what: &str, bytes_max: usize) -> Self {
-        Self::Text(format!("ERR {what} of more than {bytes_max} bytes cannot be written").into())
+        Self::OwnLimit(format!("ERR {what} of more than {bytes_max} bytes cannot be written").into())
     }
 
     /// Error for a write that the log does not accept, because of `reason`.
@@ -245,6 +255,8 @@ impl fmt::Display for CommandError {
             Self::Redirect { address } => return write!(f, "REDIRECT {address}"),
             Self::CrossSlot => "CROSSSLOT Keys in request don't hash to the same slot",
             Self::TryAgain => "TRYAGAIN The part of the set cannot answer now",
+            Self::OwnLimit(text) => text,
+            Self::Aborted(text) => text,
             Self::SlotClosed => "TRYAGAIN The slot is being handed over to another master",
             Self::ClusterDown => "CLUSTERDOWN The cluster is down",
             Self::ClusterDownReadOnly => "CLUSTERDOWN The cluster is down and only accepts read commands",

@@ -39,6 +39,7 @@ fn position(context: &mut NodeContext<'_, '_, '_>) {
     let report = node.archive.report(&config);
     let fields = [
         ("url", config.archive.clone()),
+        ("key_file", config.archive_key_file.clone()),
         ("cluster", role.cluster.to_string()),
         ("shard", node.store.shard_id().to_string()),
         ("shards", role.shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")),

@@ -341,6 +341,7 @@ pub static DIRECTIVES: &[Directive] = &[
     row("archive-delay", ValueKind::Integer { min: 1, max: 3600 }, "10").protected(),
     row("archive-keep", ValueKind::Integer { min: 0, max: 36_500 }, "14").protected(),
     row("archive-backlog", ValueKind::MemoryOrPercent, "25%").protected(),
+    text("archive-key-file", "").protected(),
     flag("appendonly", "no").not_needed("everything is logged, always"),
     text("appendfilename", "appendonly.aof").fixed().not_needed(LOG_INSTEAD),
     text("appenddirname", "appendonlydir").fixed().not_needed(LOG_INSTEAD),
@@ -517,6 +518,7 @@ pub static DIRECTIVES: &[Directive] = &[
     row("notify-keyspace-events", ValueKind::KeyEvents, ""),
     integer("tracking-table-max-keys", 0, i64::MAX, "1000000"),
     integer("busy-reply-threshold", 0, i64::MAX, "5000").alias("lua-time-limit"),
+    integer("script-rollback-threshold", 1, i64::MAX, "5000"),
     flag("lua-enable-deprecated-api", "no")
         .alias("lua-enable-insecure-api")
         .fixed()

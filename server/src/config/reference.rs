@@ -121,6 +121,10 @@ const NOTES: &[(&str, &str)] = &[
         "holdfast's own. The most log that a node keeps while the archive does not answer; percent are of its disk. It is released before writers are slowed.",
     ),
     (
+        "archive-key-file",
+        "holdfast's own. One key in a line; the first encrypts, and each decrypts ([backup.md](backup.md#encryption)).",
+    ),
+    (
         "scrub-rate",
         "holdfast's own. Bytes per second of sealed log and slot images that are read back and verified in the background; 0: off. Damaged images are made again from memory; a damaged piece of the log is repaired with the same bytes from another member of the shard, verified, see INFO persistence.",
     ),
@@ -199,6 +203,7 @@ const NOTES: &[(&str, &str)] = &[
         "latency-tracking",
         "Times are collected in any case, for LATENCY HISTOGRAM, in powers of two: a percentile is up to twice what it was.",
     ),
+    ("script-rollback-threshold", "holdfast's own. A higher `busy-reply-threshold` counts instead."),
     (
         "replica-lag-max",
         "holdfast's own. A write waits at most so long for a replica that no longer answers.",

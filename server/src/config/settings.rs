@@ -430,6 +430,8 @@ settings! {
     archive_keep: u64 = "archive-keep",
     /// The most log that is kept for the archive.
     archive_backlog: MemoryShare = "archive-backlog",
+    /// The file with the keys that encrypt the archive; empty for none.
+    archive_key_file: String = "archive-key-file",
     /// Fields of a hash that is kept as one piece of memory, at most.
     hash_max_listpack_entries: i64 = "hash-max-listpack-entries",
     /// Longest field or value of such a hash, bytes.
@@ -549,8 +551,10 @@ settings! {
     commandlog_large_reply_max_len: u64 = "commandlog-large-reply-max-len",
     /// Whether CLUSTER SLOT-STATS shows memory, time and traffic of each slot, besides its number of keys.
     cluster_slot_stats_enabled: bool = "cluster-slot-stats-enabled",
-    /// Milliseconds after which a script is ended; 0 for never.
+    /// Milliseconds of processor time after which a script that has not written is ended; 0: no script is.
     busy_reply_threshold: u64 = "busy-reply-threshold",
+    /// Milliseconds of processor time after which a script that has written is ended and rolled back.
+    script_rollback_threshold: u64 = "script-rollback-threshold",
     /// Milliseconds from which an event's latency is remembered; 0 for none.
     latency_monitor_threshold: u64 = "latency-monitor-threshold",
     /// Whether INFO latencystats tells how long commands take.

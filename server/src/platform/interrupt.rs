@@ -28,6 +28,16 @@ impl ThreadId {
         CURRENT.with(|&current| current)
     }
 
+    /// The processor time that the thread has used, ms; 0 if it has ended.
+    pub fn processor_ms(self) -> u64 {
+        // How Linux names a thread's clock; `pthread_getcpuclockid` computes the same.
+        let clock = !self.0 << 3 | 6;
+        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+        // SAFETY: the call writes only to `time`, and refuses a clock that does not exist.
+        unsafe { libc::clock_gettime(clock, &raw mut time) };
+        time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000
+    }
+
     /// Has the thread run the handler. Nothing happens if it has ended.
     pub fn interrupt(self) {
         // SAFETY: the numbers of a process, of a thread and of a signal, as the call wants them. It touches

@@ -31,7 +31,8 @@ pub(super) fn delay(stop: Stop, session: &mut Session, config: &Config) -> Comma
         }
         Stop::TryAgain => {
             let now_ms = platform::monotonic_ms();
-            let patience_ms = PATIENCE_MS.saturating_add(config.busy_reply_threshold);
+            let patience_ms =
+                PATIENCE_MS.saturating_add(config.busy_reply_threshold.max(config.script_rollback_threshold));
             if now_ms < *session.retry_deadline_ms.get_or_insert(now_ms.saturating_add(patience_ms)) {
                 return Ok(Box::pin(platform::sleep_ms(TRY_AGAIN_MS)));
             }

@@ -241,26 +241,76 @@ fn scripts_in_a_cluster_take_several_slots_in_any_order_without_waiting_for_ever
 /// A script that names its key has used one slot. Then it comes to a second one, while another command may be
 /// waiting for the first.
 #[test]
-fn a_script_that_does_not_get_a_second_slot_begins_again_unless_it_has_changed_something() {
-    const SCRIPT: &str = "redis.call(ARGV[1], 'a', 0) return ARGV[2] and redis.call('GET', ARGV[2]) or 'one'";
+fn a_script_that_does_not_get_a_second_slot_is_rolled_back_and_begins_again() {
+    const SCRIPT: &str = "redis.call(ARGV[1], 'a') return ARGV[2] and redis.call('GET', ARGV[2]) or 'one'";
     let cluster = TestNode::cluster();
     let mut client = cluster.client();
     client.call("SET b two");
-    for (command, is_run_again) in [("GETBIT", true), ("SET", false)] {
+    for (command, count) in [("GET", "nil"), ("INCR", "2")] {
         // Two texts, because the node remembers scripts by their texts.
         let script = format!("{SCRIPT} -- {command}");
         assert_eq!(client.call(&eval(&script, &format!("1 a {command}"))), "one");
         let mut scratch = Scratch::default();
         let other = cluster.node.store.lock_for_script(&[], platform::wall_clock_ms(), &mut scratch);
         let outcome = client.request(&eval(&script, &format!("1 a {command} b")));
-        assert_eq!(matches!(outcome, Outcome::RetryAfter(_)), is_run_again, "{command}");
-        if !is_run_again {
-            let reply = client.reply().to_short_text();
-            assert!(reply.starts_with("ERR the script has changed keys of one slot"), "{reply}");
-        }
+        assert!(matches!(outcome, Outcome::RetryAfter(_)), "{command}");
         drop(other);
         assert_eq!(client.call(&eval(&script, &format!("1 a {command} b"))), "two");
+        assert_eq!(client.call("GET a"), count);
     }
+}
+
+#[test]
+fn a_script_that_has_written_outlasts_the_busy_threshold() {
+    let test =
+        TestNode::open(&["--port", "0", "--lua-time-limit", "1", "--script-rollback-threshold", "600000"]);
+    let mut client = test.client();
+    let slow = "local began = os.clock() while os.clock() < began + 0.3 do end";
+    let script = format!("redis.call('decrby', 'from', 100) {slow} return redis.call('incrby', 'to', 100)");
+    assert_eq!(client.call(&eval(&script, "0")), "100");
+    assert!(client.call(&eval("while true do end", "0")).contains("busy-reply-threshold (1 ms)"));
+}
+
+#[test]
+fn a_script_that_a_limit_of_ours_ends_leaves_nothing_also_in_a_transaction() {
+    let limits = ["--lua-time-limit", "1", "--script-rollback-threshold", "200", "--maxmemory", "64mb"];
+    let cluster = TestNode::cluster_with(&limits);
+    let mut client = cluster.client();
+    client.call("SETRANGE {a}large 3999999 x");
+    cluster.node.store.checkpoint().unwrap();
+    client.call("SET a 100");
+    let state = |client: &mut TestClient| {
+        (["GET a", "DBSIZE"].map(|it| client.call(it)), cluster.node.store.log().end())
+    };
+    let before = state(&mut client);
+    for (then, why) in [
+        ("while true do end", "script-rollback-threshold (200 ms)"),
+        // It is told to end, and finishes before the next check.
+        ("while not redis.pcall('ping').err do end return 1", "script-rollback-threshold"),
+        ("for n = 1, 60 do redis.pcall('copy', '{a}large', '{a}' .. n) end return 1", "OOM"),
+        ("redis.pcall('flushall') return 1", "looks at all slots"),
+        ("string.rep('x', 1e10)", "too large"),
+        ("string.find('a', string.rep('a?', 2000))", "too complex"),
+        ("local text = string.rep('x', 1e6):rep(400) return #(text .. text)", "not enough memory"),
+    ] {
+        if why == "OOM" {
+            client.call("CONFIG SET script-rollback-threshold 600000");
+        }
+        let script = eval(&format!("redis.call('decrby', 'a', 100) redis.call('set', 'b', 1) {then}"), "1 a");
+        let reply = client.call(&script);
+        assert!(
+            reply.contains(why) && reply.ends_with("(all its changes were rolled back)"),
+            "{then}: {reply}"
+        );
+        let reply = aborted_transaction(&mut client, &["SET {a}first 1", &script, "SET {a}last 1"]);
+        assert!(reply.contains(why), "{then}: {reply}");
+        assert_eq!(state(&mut client), before, "{then}");
+    }
+    // As in Redis, a script's own error takes nothing back.
+    assert!(
+        client.call(&eval("redis.call('incr', 'a') redis.call('lpop', 'a')", "1 a")).starts_with("WRONGTYPE")
+    );
+    assert_eq!(client.call("GET a"), "101");
 }
 
 #[test]
@@ -331,27 +381,29 @@ fn transaction(client: &mut TestClient, commands: &[&str]) -> Vec<String> {
     replies.iter().map(Reply::to_short_text).collect()
 }
 
+/// The error of a transaction with these commands, which has to be aborted.
+fn aborted_transaction(client: &mut TestClient, commands: &[&str]) -> String {
+    client.call("MULTI");
+    commands.iter().for_each(|command| drop(client.call(command)));
+    let reply = client.call("EXEC");
+    assert!(reply.starts_with("EXECABORT"), "{reply}");
+    reply
+}
+
 #[test]
-fn a_transaction_and_a_script_cannot_make_much_more_data_than_maxmemory_out_of_short_commands() {
+fn a_transaction_or_script_that_makes_much_more_data_than_maxmemory_out_of_short_commands_is_rolled_back() {
     let test = TestNode::open(&["--port", "0", "--maxmemory", "32mb"]);
     let mut client = test.client();
     client.call("SETRANGE large 999999 x");
     // Only the records grow here: each copy replaces the last one.
-    let replies = transaction(&mut client, &["COPY large other REPLACE"; 60]);
-    let copied = replies.iter().filter(|reply| *reply == "1").count();
-    assert!((5..40).contains(&copied), "{copied} copies");
-    assert!(replies[copied..].iter().all(|reply| reply.starts_with("OOM")), "{replies:?}");
+    assert!(aborted_transaction(&mut client, &["COPY large other REPLACE"; 60]).contains("OOM"));
     // Here only the data do.
     let commands: Vec<String> = (0..60).map(|number| format!("SETRANGE {number} 999999 x")).collect();
-    let commands: Vec<&str> = commands.iter().map(String::as_str).collect();
-    let made = transaction(&mut client, &commands).iter().filter(|reply| *reply == "1000000").count();
-    assert!((5..40).contains(&made), "{made} strings");
-    client.call("FLUSHALL");
-    client.call("SETRANGE large 999999 x");
-    let script = "for_n=1,60_do_redis.call('copy','large',n)end".replace('_', "\t");
-    let reply = client.call(&format!("EVAL {script} 0"));
+    let commands: Vec<&str> = ["SELECT 1"].into_iter().chain(commands.iter().map(String::as_str)).collect();
+    assert!(aborted_transaction(&mut client, &commands).contains("OOM"));
+    let reply = client.call(&eval("for n = 1, 60 do redis.call('copy', 'large', n) end", "0"));
     assert!(reply.starts_with("OOM"), "{reply}");
-    assert!((5..40).contains(&client.call("DBSIZE").parse::<usize>().unwrap()));
+    assert_eq!((test.node.store.slots().key_count(), client.call("STRLEN large")), (1, "1000000".into()));
 }
 
 #[test]
@@ -361,8 +413,9 @@ fn a_transaction_that_renames_a_large_value_runs_to_its_end_but_cannot_do_that_a
     client.call("SETRANGE new 14000000 x");
     test.node.measure_memory();
     assert_eq!(transaction(&mut client, &["RENAME new live", "SET version 2"]), ["OK"; 2]);
-    let replies = transaction(&mut client, &["RENAME live new", "RENAME new live"].repeat(5));
-    assert!(replies.last().unwrap().starts_with("OOM"), "{replies:?}");
+    assert!(
+        aborted_transaction(&mut client, &["RENAME live new", "RENAME new live"].repeat(5)).contains("OOM")
+    );
 }
 
 #[test]

@@ -166,15 +166,15 @@ fn exec(
         false => exec_queue(node, session, call, &transaction.queue, output, scratch),
     };
     if matches!(result, Err(Stop::TryAgain | Stop::Wait(_))) {
-        // Nothing has changed. The whole transaction is tried again.
+        // Nothing of it has stayed. The whole transaction is tried again.
         session.transaction = Some(transaction);
         session.share_transaction_size();
         return result;
     }
     session.unwatch_all(node.store.slots());
-    use CommandError::{MasterDown, Misconf, NoReplicas, Oom, ReadOnly};
+    use CommandError::{Aborted, MasterDown, Misconf, NoReplicas, Oom, ReadOnly};
     result.map_err(|stop| match stop {
-        Stop::Refused(error @ (Oom | Misconf(_) | ReadOnly | NoReplicas | MasterDown)) => {
+        Stop::Refused(error @ (Aborted(_) | Oom | Misconf(_) | ReadOnly | NoReplicas | MasterDown)) => {
             CommandError::Text(format!("EXECABORT Transaction discarded because of: {error}").into()).into()
         }
         stop => stop,
@@ -232,7 +232,8 @@ fn has_watched_key_changed(session: &Session, data: &mut LockedSlots<'_>) -> boo
 /// blocking command does not wait ([`Call::reply_at_once`]).
 ///
 /// # Errors
-/// [`CommandError::SlotClosed`]: nothing was changed, and the transaction has to be run again.
+/// [`CommandError::SlotClosed`] when the transaction has to be run again, and [`CommandError::Aborted`] when
+/// it has met a limit. The caller rolls it back in both cases.
 fn run_each<'c>(
     node: &Arc<Node>,
     session: &mut Session,
@@ -246,6 +247,7 @@ fn run_each<'c>(
     // master.
     let patience_ns = if node.is_replica() { config.replica_lag_max * 1_000_000 / 4 } else { u64::MAX };
     let (began_ns, mut after_all) = (turn.clock.now_ns, Next::Reply);
+    let selected = session.database();
     session.frozen_time_us = None;
     context.reply.array(calls.len());
     for call in calls {
@@ -253,7 +255,7 @@ fn run_each<'c>(
             (turn.clock.now_ns, context.reply.position(), context.data.lookups());
         turn.tally.switch_to(call, node, session, context.data.now_ms());
         let may_run = match started_ns.saturating_sub(began_ns) > patience_ns {
-            true => Err(CommandError::Text(
+            true => Err(CommandError::OwnLimit(
                 "ERR the transaction ran for longer than a replica may hold back its master's changes, a quarter of replica-lag-max".into(),
             )),
             false if session.login.needs_no_check() => Ok(()),
@@ -266,6 +268,10 @@ fn run_each<'c>(
             Ok(Next::Close) => after_all = Next::Close,
             Ok(_) => {}
             Err(CommandError::SlotClosed) => return Err(CommandError::SlotClosed),
+            Err(error) if error.aborts_group() => {
+                session.select(selected);
+                return Err(CommandError::Aborted(error.to_string().into()));
+            }
             Err(error) => {
                 context.reply.truncate_to(start);
                 context.reply.error(&error);

@@ -40,8 +40,8 @@ pub(super) struct Request<'c> {
 /// waits for.
 ///
 /// # Errors
-/// [`Stop::TryAgain`] only while nothing is changed. The error of `work` comes last, because it shows data,
-/// too.
+/// [`Stop::TryAgain`] only while nothing is changed, or after a rollback. The error of `work` comes last,
+/// because it shows data, too.
 #[inline(always)]
 pub(super) fn run_under_locks(
     node: &Arc<Node>,
@@ -90,11 +90,10 @@ pub(super) fn run_under_locks(
     let mut context =
         DataContext { arguments: call.words, data: &mut data, reply, rng, databases: node.databases };
     turn.is_called = true;
-    let next = work(session, &request, &mut context, turn);
+    let mut next = work(session, &request, &mut context, turn);
     let bytes_max = context.reply.bytes_max();
-    if matches!(next, Err(CommandError::SlotClosed)) {
-        // A script that names no keys has come to its slot only now.
-        return Err(Stop::TryAgain);
+    if let Err(error @ (CommandError::SlotClosed | CommandError::Aborted(_))) = &mut next {
+        roll_back(node, session, &mut data, events, error)?;
     }
 
     // Blocked clients served, in the same group of records.
@@ -148,6 +147,43 @@ pub(super) fn run_under_locks(
     output.break_if_incomplete(bytes_max);
     output.gate(lsn);
     Ok(outcome)
+}
+
+/// Takes back what a request has changed and published before it was stopped with `error`, and says so in the
+/// error.
+///
+/// # Errors
+/// [`Stop::TryAgain`] for [`CommandError::SlotClosed`].
+#[cold]
+fn roll_back(
+    node: &Node,
+    session: &mut Session,
+    data: &mut LockedSlots<'_>,
+    events: Option<&Recorder>,
+    error: &mut CommandError,
+) -> Result<(), Stop> {
+    let is_run_again = *error == CommandError::SlotClosed;
+    if data.has_changes() {
+        let _long = node.scripts.begin_long_work();
+        // A script can choose the text of its error.
+        let (client, why) = (session.info.id, error.to_string().chars().take(200).collect::<String>());
+        if let Err(failure) = node.store.roll_back(data) {
+            // Memory may have the only sound copy of these slots, so ending the process would lose more.
+            tracing::error!(client, why, %failure, "a transaction or script cannot be rolled back: its first changes stay");
+            let text = format!(
+                "ERR the changes so far stay, because they cannot be rolled back ({failure}). The request was stopped by: {error}"
+            );
+            *error = CommandError::Text(text.into());
+            return Ok(());
+        }
+        if !is_run_again {
+            tracing::warn!(client, why, "a transaction or script was rolled back");
+            *error = CommandError::Aborted(format!("{error} (all its changes were rolled back)").into());
+        }
+    }
+    session.published.clear();
+    events.inspect(|events| drop(events.take()));
+    if is_run_again { Err(Stop::TryAgain) } else { Ok(()) }
 }
 
 #[cold]

@@ -54,5 +54,5 @@ impl Steps {
 /// When it must end. A `pcall` in the script cannot keep this error: see `host` in `vm.rs`.
 pub fn check() -> mlua::Result<()> {
     let why = RUNNING.with_borrow(|running| running.as_ref().and_then(|running| running.must_end()));
-    why.map_or(Ok(()), |why| Err(Error::external(Refused(format!("ERR {why}")))))
+    why.map_or(Ok(()), |why| Err(Error::external(Refused(why))))
 }

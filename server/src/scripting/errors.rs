@@ -10,6 +10,19 @@ pub const SCRIPT: &str = "@user_script";
 /// The name of libraries in their error messages.
 pub const FUNCTION: &str = "@user_function";
 
+/// Whether the error with which a script has ended comes from a limit of Lua that Redis does not have. Lua's
+/// errors are only texts, and some of these are raised by its C code (`server/lua/edits.rs`).
+pub fn is_own_limit(error: &str) -> bool {
+    const LIMITS: [&str; 5] = [
+        "not enough memory",
+        "more than 512 MB",
+        "resulting string too large",
+        "malformed pattern (too complex)",
+        "more than a second to compile",
+    ];
+    LIMITS.iter().any(|limit| error.contains(limit))
+}
+
 /// The reply for an error that no script could catch.
 pub fn own_text(error: &Error) -> CommandError {
     let text = message(error);

@@ -53,7 +53,8 @@ pub fn manage(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult {
 /// EVAL script numkeys [key …] [argument …], EVALSHA, EVAL_RO, EVALSHA_RO.
 ///
 /// # Errors
-/// The script's error, with the line that raised it. As in Redis, the changes before the error remain.
+/// The script's error, with the line that raised it. As in Redis, the changes before its own error
+/// remain.
 pub fn run(
     node: &Arc<Node>,
     session: &mut Session,

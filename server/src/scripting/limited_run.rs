@@ -3,20 +3,23 @@
 
 use std::sync::Arc;
 
+use super::errors::is_own_limit;
 use super::redis_call::{Permissions, RedisCalls};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext};
+use crate::config::Config;
 use crate::function_libraries::ScriptFlags;
 use crate::node::Node;
 use crate::resp::Arguments;
-use crate::scripts::CodeKind;
+use crate::scripts::{CodeKind, TimeLimit};
 use crate::session::Session;
 
 /// Runs a script or a function: checks its flags, limits its time, and restores what its commands have set
 /// for the client.
 ///
 /// # Errors
-/// The script's error. [`CommandError::SlotClosed`] when the request has to be run again.
+/// The script's error. [`CommandError::SlotClosed`] when the request has to be run again, and
+/// [`CommandError::Aborted`] when a limit has ended the script. The caller rolls back in both cases.
 pub fn run_limited(
     node: &Arc<Node>,
     session: &mut Session,
@@ -32,17 +35,8 @@ pub fn run_limited(
         flags.check(node, context.data, &config, read_only, is_out_of_memory)?;
     }
     let read_only = read_only || flags.is_some_and(|flags| flags.no_writes);
-    // While a script holds slots on a replica, the master's newer changes wait for it, and so does a failover
-    // to this node.
-    let patience_ms = if node.is_replica() { config.replica_lag_max / 4 } else { 0 };
-    let (limit_ms, limit_setting) = match config.busy_reply_threshold {
-        threshold if patience_ms > 0 && (threshold == 0 || threshold > patience_ms) => {
-            (patience_ms, "a replica may hold back its master's changes, a quarter of replica-lag-max")
-        }
-        threshold => (threshold, "busy-reply-threshold"),
-    };
     let kind = request.map_or(CodeKind::Script, CodeKind::function);
-    let running = node.scripts.begin_with_limit(limit_ms, limit_setting, kind);
+    let running = node.scripts.begin_with_limits(time_limits(node, &config), kind);
     let (selected, readonly) = (session.database(), session.readonly);
     session.counted_error = None;
     let may = Permissions {
@@ -60,6 +54,16 @@ pub fn run_limited(
         // Whatever the script made of the error.
         return Err(CommandError::SlotClosed);
     }
+    let error = result.as_ref().err().map(CommandError::to_string);
+    match (running.aborted(), error) {
+        // With the line where it happened, unless the script has made another error of it.
+        (Some(why), error) => {
+            let text = error.filter(|error| error.starts_with(why)).unwrap_or_else(|| why.to_owned());
+            return Err(CommandError::Aborted(text.into()));
+        }
+        (None, Some(error)) if is_own_limit(&error) => return Err(CommandError::Aborted(error.into())),
+        (None, _) => {}
+    }
     if result.is_ok() {
         session.counted_error = None;
         if node.cluster.is_some() && context.data.may_hold_any() {
@@ -69,4 +73,22 @@ pub fn run_limited(
         }
     }
     result
+}
+
+/// A script's limit before its first write, and afterwards.
+fn time_limits(node: &Node, config: &Config) -> [TimeLimit; 2] {
+    let busy = TimeLimit { ms: config.busy_reply_threshold, setting: "busy-reply-threshold" };
+    // While a script holds slots on a replica, the master's newer changes wait for it, and so does a failover
+    // to this node.
+    let patience_ms = if node.is_replica() { config.replica_lag_max / 4 } else { 0 };
+    let reading = match busy.ms {
+        ms if patience_ms > 0 && (ms == 0 || ms > patience_ms) => TimeLimit {
+            ms: patience_ms,
+            setting: "a replica may hold back its master's changes, a quarter of replica-lag-max",
+        },
+        _ => busy,
+    };
+    // In Redis a low `busy-reply-threshold` ends no script, so it stands in many configurations.
+    let rollback = TimeLimit { ms: config.script_rollback_threshold, setting: "script-rollback-threshold" };
+    [reading, if busy.ms == 0 || busy.ms > rollback.ms { busy } else { rollback }]
 }

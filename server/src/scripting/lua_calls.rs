@@ -272,7 +272,11 @@ fn call_words(state: *mut lua_State, calls: &mut RedisCalls<'_, '_, '_>) -> bool
                 bytes += text.len();
             }
             if bytes > ARGUMENT_BYTES_MAX {
-                return calls.refuse("ERR the arguments of a script's command take more than 512 MB");
+                let text = "ERR the arguments of a script's command take more than 512 MB";
+                if calls.running.has_written() {
+                    calls.running.abort(text.to_owned());
+                }
+                return calls.refuse(text);
             }
         }
     }

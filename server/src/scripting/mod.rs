@@ -1,7 +1,8 @@
 //! Lua scripts: EVAL, EVALSHA and their read-only forms. A script runs on its client's worker, under the
 //! locks of its keys' slots. Its changes are one group of the log: after a crash all of them are there, or
-//! none. A script that runs for longer than `busy-reply-threshold` is ended, because it keeps its slots
-//! locked and its worker's other clients wait. Modules in layer order, lowest first.
+//! none. A script that runs for too long is ended, because it keeps its slots locked and its worker's other
+//! clients wait. Whenever a limit of ours ends a script, its changes are rolled back. Modules in layer order,
+//! lowest first.
 
 /// The texts of numbers.
 mod numbers;

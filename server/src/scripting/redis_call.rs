@@ -58,6 +58,8 @@ pub struct RedisCalls<'r, 'c, 's> {
     /// Bytes of the script's commands so far that change or publish something.
     written_bytes: usize,
     limit: GroupLimit,
+    /// Earlier commands of its transaction have changed something.
+    follows_changes: bool,
     /// The protocol that the script has chosen with `redis.setresp`.
     pub protocol: Protocol,
     /// See [`Self::random_state`].
@@ -84,6 +86,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         Self {
             node,
             session,
+            follows_changes: data.has_changes(),
             data,
             rng,
             config,
@@ -109,6 +112,9 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         let (stats, text) = (&self.node.stats, error.to_string());
         if error == CommandError::SlotClosed {
             return self.refuse(&text);
+        }
+        if error.aborts_group() && (self.follows_changes || running.has_written()) {
+            running.abort(text.clone());
         }
         stats.count_error(&text);
         if let Some(id) = words.first().and_then(|name| CommandId::lookup(name)) {
@@ -163,7 +169,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
     fn run(&mut self, words: Arguments<'_>) -> CommandResult {
         let text = |text: &'static str| CommandError::Text(text.into());
         if let Some(why) = self.running.must_end() {
-            return Err(CommandError::Text(format!("ERR {why}").into()));
+            return Err(CommandError::Text(why.into()));
         }
         if words.is_empty() {
             return Err(text("ERR Please specify at least one argument for this redis lib call"));
@@ -197,8 +203,9 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         if spec.has(Flag::Write) || spec.has(Flag::Pubsub) {
             self.written_bytes += call.bytes();
             if self.written_bytes > WRITTEN_BYTES_MAX {
-                return Err(text(
-                    "ERR the script changes or publishes more than 512 MB, which are kept until it is done",
+                return Err(CommandError::OwnLimit(
+                    "ERR the script changes or publishes more than 512 MB, which are kept until it is done"
+                        .into(),
                 ));
             }
         }
@@ -206,8 +213,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             return Err(text("ERR Write commands are not allowed from read-only scripts."));
         }
         // A script that has changed something runs to its end, whatever happens to the disk or to the
-        // replicas: half of its changes would be worse. Only what takes too much memory or disk space itself
-        // is refused.
+        // replicas, as in Redis. Only one that takes too much memory or disk space itself is rolled back.
         if spec.has(Flag::Write) && !self.running.has_written() {
             match check_writable_with_slots(self.node, self.data, spec, self.config) {
                 // There was memory when the script began, or the script has the flag `allow-oom`. Then all of
@@ -241,7 +247,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             .map_err(|_| text("ERR This Redis command is not allowed from script"))?;
         match context.reply.position() < context.reply.bytes_max() {
             true => Ok(()),
-            false => Err(text("ERR the reply is too long for a script")),
+            false => Err(CommandError::OwnLimit("ERR the reply is too long for a script".into())),
         }
     }
 
@@ -256,7 +262,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         if self.node.cluster.is_some() {
             if handler.locks_all_in_transaction() && !visits_no_slot(spec, words) {
                 let text = "ERR This command looks at all slots, which a script in a cluster cannot";
-                return Err(CommandError::Text(text.into()));
+                return Err(CommandError::OwnLimit(text.into()));
             }
             let slot = route::single_slot(slots).map_err(|_| not_here())?;
             return slot.map_or(Ok(()), |slot| self.hold_in_cluster(slot, spec));
@@ -278,12 +284,16 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             Some(cluster) => route::may_serve(&cluster.view().routes, slot, request, &node.config.snapshot()),
             None => Ok(()),
         };
-        check().map_err(|why| match why {
-            CommandError::ClusterDown | CommandError::ClusterDownReadOnly => CommandError::Text(
-                "ERR Script attempted to execute a command while the cluster is down".into(),
-            ),
-            _ => not_here(),
-        })?;
+        match check() {
+            Ok(()) => {}
+            Err(CommandError::ClusterDown | CommandError::ClusterDownReadOnly) => {
+                let text = "ERR Script attempted to execute a command while the cluster is down";
+                return Err(CommandError::OwnLimit(text.into()));
+            }
+            // The script began on the master.
+            Err(_) if node.is_replica() && self.data.has_changes() => return self.begin_again(),
+            Err(_) => return Err(not_here()),
+        }
         if !self.may.use_several_slots && self.data.ids().next().is_some() {
             let text = "ERR Script attempted to access keys that do not hash to the same slot";
             return Err(CommandError::Text(text.into()));
@@ -291,17 +301,15 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         let reads_replica = node.is_replica() && request.readonly_client;
         match self.data.hold_if(slot, || check().is_ok()) {
             Ok(()) if self.data.may_change() || reads_replica => return Ok(()),
-            // The slot moved to another shard just before it was locked.
-            Err(NotHeld::NotServed) => return Err(not_here()),
-            // The slot is being handed over to another master, so commands for it wait.
-            Ok(()) => {}
+            // The slot is being handed over to another master, or has been just before it was locked.
+            Ok(()) | Err(NotHeld::NotServed) => {}
             // The next time the script begins with the lock that it lacked here.
             Err(NotHeld::Busy) => node.scripts.note_slots(self.name, true),
         }
-        if self.data.has_changes() {
-            let text = "ERR the script has changed keys of one slot and does not get another slot, which is in use or moving";
-            return Err(CommandError::Text(text.into()));
-        }
+        self.begin_again()
+    }
+
+    fn begin_again(&self) -> CommandResult {
         self.running.begin_again();
         Err(CommandError::SlotClosed)
     }

@@ -40,7 +40,7 @@ pub fn reply(
     }
     let end = reply.position() + BYTES_MAX;
     write(value, Limits { protocol, end, running }, reply, 0).map_err(|error| match error {
-        Failure::MustEnd(why) => CommandError::Text(format!("ERR {why}").into()),
+        Failure::MustEnd(why) => CommandError::Text(why.into()),
         Failure::TooLong => CommandError::Text("ERR the script's reply takes more than 512 MB".into()),
         Failure::TooDeep => CommandError::Text("ERR reached lua stack limit".into()),
         Failure::Lua(error) => CommandError::Text(format!("ERR {error}").into()),

@@ -13,7 +13,7 @@ use holdfast_storage::log::LogHealth;
 
 use self::families::Families;
 use crate::command_table::RowNumber;
-use crate::commands::cluster::show::{self, range_text};
+use crate::commands::cluster::show;
 use crate::commands::info;
 use crate::config::WriteAck;
 use crate::health::node_line::{Fields, parse_fields};
@@ -171,7 +171,7 @@ fn judged(node: &NodeView, write_ack: WriteAck) -> report::Node {
         id: node.record.id.to_string(),
         machine: node.record.zone.0.clone(),
         master: node.replica_of.map(|master| master.to_string()),
-        slots: node.slots.iter().copied().map(range_text).collect(),
+        slots: node.slots.iter().map(ToString::to_string).collect(),
         is_alive,
         is_copy: is_alive && has_all && node.liveness.positions.is_none_or(|log| log.whole),
         votes: node.votes,
@@ -211,7 +211,7 @@ fn safety(all: &mut Families, view: &View, write_ack: WriteAck) {
     // Each node tells of its own shard only, so that the series do not grow with the square of the nodes.
     let Some(me) = view.myself() else { return };
     let owner = view.node(me.replica_of.unwrap_or(me.record.id));
-    let first = owner.and_then(|owner| owner.slots.first().copied()).map(range_text);
+    let first = owner.and_then(|owner| owner.slots.first()).map(ToString::to_string);
     if let Some(own) = shards.iter().find(|shard| shard.slots.first() == first.as_ref()) {
         let shard = [("shard", &*short(me.record.shard))];
         all.gauge("holdfast_shard_copies", "Living copies with all acknowledged writes")

@@ -14,6 +14,9 @@ pub enum ArchiveError {
         /// What is wrong.
         what: String,
     },
+    /// The key for an object is missing or wrong. The object may be sound.
+    #[error("{0}")]
+    Key(String),
     /// The node's own data cannot be read.
     #[error("{0}")]
     Node(String),

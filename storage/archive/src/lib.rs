@@ -6,6 +6,8 @@
 mod error;
 /// What the archive needs of a storage.
 pub mod objects;
+/// FORMAT: encrypted objects, and the file with their keys.
+pub mod encryption;
 /// A folder or an S3 bucket as that storage.
 pub mod platform;
 /// FORMAT: the names of the objects.

@@ -1,6 +1,7 @@
 //! A folder or an S3 bucket as the archive's storage, and the threads that read ahead in it.
 
 use std::collections::VecDeque;
+use std::io::Read as _;
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, GetOptions, ObjectStore, ObjectStoreExt as _, RetryConfig};
 
+use crate::encryption::{Encryption, KeySource, Keys};
 use crate::error::{ArchiveError, Result};
 use crate::objects::{Listed, Objects};
 
@@ -59,12 +61,48 @@ struct Storage {
     runtime: Option<tokio::runtime::Runtime>,
 }
 
+/// Reads a key file.
+///
+/// # Errors
+/// When it cannot be read, or has no keys.
+pub fn read_keys(path: &str) -> Result<Keys> {
+    const BYTES_MAX: u64 = 64 << 10;
+    let unusable = |why: &str| ArchiveError::Key(format!("cannot use the archive's key file {path}: {why}"));
+    let mut bytes = Vec::new();
+    match std::fs::File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes)) {
+        Ok(length) if length as u64 == BYTES_MAX => Err(unusable("it is too long for one")),
+        Ok(_) => Keys::parse(&bytes).map_err(unusable),
+        Err(error) => Err(unusable(&error.to_string())),
+    }
+}
+
+/// Random bytes of the system, for the encryption of one object.
+pub(crate) fn new_salt() -> Result<[u8; 32]> {
+    let salt = ring::rand::generate(&ring::rand::SystemRandom::new()).map(ring::rand::Random::expose);
+    salt.map_err(|_| ArchiveError::Key("the system gives no random numbers for encryption".into()))
+}
+
+/// As [`open_as_stored`], but objects are encrypted with the keys in `key_file`, unless that is empty.
+///
+/// # Errors
+/// As [`open_as_stored`] and [`read_keys`].
+pub fn open(url: &str, creates: bool, key_file: &str) -> Result<Arc<dyn Objects>> {
+    let source = |path: String| -> Result<KeySource> {
+        let keys = read_keys(&path)?;
+        // A pipe, as from a store of secrets, can be read only once.
+        let is_file = std::path::Path::new(&path).is_file();
+        Ok(Box::new(move || if is_file { read_keys(&path) } else { Ok(keys.clone()) }))
+    };
+    let keys = (!key_file.is_empty()).then(|| source(key_file.to_owned())).transpose()?;
+    Ok(Arc::new(Encryption { stored: open_as_stored(url, creates)?, keys, new_salt }))
+}
+
 /// Opens the storage at this URL. It sends no request yet. With `creates` a missing folder is made, and only
 /// its owner may read it.
 ///
 /// # Errors
 /// When the URL is not valid, the folder cannot be used, or an `AWS_…` variable is wrong.
-pub fn open(url: &str, creates: bool) -> Result<Arc<dyn Objects>> {
+pub fn open_as_stored(url: &str, creates: bool) -> Result<Arc<dyn Objects>> {
     let store: Box<dyn ObjectStore> = match Location::parse(url)
         .map_err(|why| ArchiveError::Storage(why.into()))?
     {

@@ -1,5 +1,6 @@
 //! Hash slots, and the rule that maps a key to its slot.
 
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -79,6 +80,16 @@ pub struct SlotRange {
     pub last: SlotId,
 }
 
+/// As in CLUSTER NODES: `8-11`, and `5` for a single slot.
+impl fmt::Display for SlotRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.first == self.last {
+            true => write!(f, "{}", self.first),
+            false => write!(f, "{}-{}", self.first, self.last),
+        }
+    }
+}
+
 impl SlotRange {
     /// Combines slots, given in ascending order, into as few ranges as possible.
     pub fn fold(slots: impl IntoIterator<Item = SlotId>) -> Vec<Self> {
@@ -90,6 +101,11 @@ impl SlotRange {
             }
         }
         ranges
+    }
+
+    /// Slots, given in ascending order, as a text for people: `5 8-11`.
+    pub fn list(slots: impl IntoIterator<Item = SlotId>) -> String {
+        Self::fold(slots).iter().map(Self::to_string).collect::<Vec<_>>().join(" ")
     }
 
     /// The slots of the range, in order.

@@ -53,6 +53,14 @@ impl Log {
         Ok(pending.end())
     }
 
+    /// Where the written log ends, and a copy of the records that were appended behind that.
+    pub(crate) fn unwritten(&self) -> (Lsn, Vec<u8>) {
+        // While a batch is being written it is in neither place.
+        let _writer = self.writer.lock();
+        let pending = self.pending.lock();
+        (pending.start, pending.bytes.clone())
+    }
+
     /// Writes all appended records, or at least those up to `lsn`.
     ///
     /// # Errors

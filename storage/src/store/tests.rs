@@ -522,7 +522,7 @@ fn outdated_data_are_used_whole_or_not_at_all_when_the_index_is_lost() {
             std::fs::remove_file(crate::checkpoint::image_files::path_of(&images, 2)).unwrap();
         }
         let store = Store::open_outdated(root.path(), config()).unwrap().0;
-        assert_eq!(store.use_outdated().ok().map(|()| store.digest()), (!is_file_lost).then_some(digest));
+        assert_eq!(store.use_outdated().ok().map(|_| store.digest()), (!is_file_lost).then_some(digest));
     }
 }
 

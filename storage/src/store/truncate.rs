@@ -111,26 +111,25 @@ impl Store {
         Ok(())
     }
 
-    /// Takes data that are from before this node's last start for the shard's data, because the cluster has
-    /// decided that this node leads with them. Does nothing with other data.
+    /// Takes data that are from before this node's last start for the shard's data, because there are no
+    /// better ones. Does nothing with other data, and returns `false` then.
     ///
     /// # Errors
     /// When images or log cannot be read, or the header cannot be written. The node must not lead then.
-    pub fn use_outdated(&self) -> Result<(), RebuildError> {
-        if !self.is_damaged() || !self.directory.identity().outdated {
-            return Ok(());
-        }
-        let _maintaining = self.maintaining.lock();
+    pub fn use_outdated(&self) -> Result<bool, RebuildError> {
+        let is_outdated = || self.is_damaged() && self.directory.identity().outdated;
+        // The lock may be held for as long as a checkpoint takes.
+        let Some(_maintaining) = is_outdated().then(|| self.maintaining.lock()).filter(|_| is_outdated())
+        else {
+            return Ok(false);
+        };
         let _applying = self.applying.lock();
         let _received = self.receiving.lock();
         self.manifest().check_tally()?;
         self.rebuild()?;
         self.directory.accept_outdated()?;
         self.state.change(DataState::Damaged, DataState::Complete);
-        tracing::warn!(
-            "these data are from before this node's last start, and an operator has accepted that: this node leads with them"
-        );
-        Ok(())
+        Ok(true)
     }
 
     /// Empties the slots and loads them again from images and log. Needed after the log was truncated,

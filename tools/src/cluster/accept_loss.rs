@@ -71,6 +71,21 @@ pub fn accept_loss(
         out,
         "{what}: the writes of at most {seconds} s are LOST. If a node that has them can still be started, start it instead."
     )?;
+    let slots = |name: &str| fields.get(name).filter(|slots| !slots.is_empty());
+    if let Some(slots) = slots("moved_in_slots_not_received") {
+        writeln!(
+            out,
+            "ALL keys of slots {slots} are LOST, however old: they moved to this shard while this node was away. Their fencing tokens may \
+             go back. Afterwards holdfast restore can bring the keys back from an archive or a backup."
+        )?;
+    }
+    if let Some(slots) = slots("moved_in_slots_without_keys") {
+        writeln!(
+            out,
+            "This node has no keys in slots {slots}, which have moved to this shard. If one of them came after {}, all its keys are LOST, too.",
+            utc(newest_ms)
+        )?;
+    }
     confirm(arguments.yes, input, out)?;
     node.call::<()>(&COMMAND)?;
     writeln!(

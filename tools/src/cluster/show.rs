@@ -93,8 +93,14 @@ pub fn plan(known: &KnownMetadata, after: &Recovered, now_ms: u64) -> String {
             }
             ShardOutcome::TakenOverOutOfSync { from, by } => {
                 is_behind = true;
+                let moved_in = match SlotRange::list(registry.moved_in(shard.shard)) {
+                    slots if slots.is_empty() => slots,
+                    slots => {
+                        format!("; of slots {slots} ALL keys, if they moved to the shard while it was away")
+                    }
+                };
                 format!(
-                    "{} leads in place of {}, OUT OF SYNC: acknowledged writes it had not received are LOST",
+                    "{} leads in place of {}, OUT OF SYNC: acknowledged writes it had not received are LOST{moved_in}",
                     name(registry, by),
                     name(registry, from)
                 )

@@ -25,6 +25,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 
+use crate::archives::KeyOption;
 use read_log::log_directory;
 use sources::{Logs, archive_at};
 
@@ -33,6 +34,8 @@ use sources::{Logs, archive_at};
 pub struct WalArguments {
     #[command(subcommand)]
     verb: WalVerb,
+    #[command(flatten)]
+    keys: KeyOption,
 }
 
 #[derive(Subcommand)]
@@ -80,19 +83,22 @@ enum WalVerb {
 /// # Errors
 /// When there is no log, or it is damaged: the message names file, offset and slot.
 pub fn wal(arguments: &WalArguments, out: &mut dyn Write) -> Result<()> {
+    let keys = &arguments.keys;
     match &arguments.verb {
         WalVerb::Diff(arguments) => diff::diff(arguments, out),
         WalVerb::History(arguments) => history::history(arguments, out),
-        WalVerb::Ls { dir, past_damage } => match archive_at(dir)? {
+        WalVerb::Ls { dir, past_damage } => match archive_at(dir, keys)? {
             Some(archive) => Ok(writeln!(out, "{}", archive.contents())?),
             None => ls::ls(&log_directory(dir)?, *past_damage, out),
         },
-        WalVerb::Dump { dir, filter, past_damage } => dump::dump(&Logs::at(dir, *past_damage)?, filter, out),
-        WalVerb::Verify { dir } => match archive_at(dir)? {
+        WalVerb::Dump { dir, filter, past_damage } => {
+            dump::dump(&Logs::at(dir, *past_damage, keys)?, filter, out)
+        }
+        WalVerb::Verify { dir } => match archive_at(dir, keys)? {
             Some(archive) => verify::verify_archive(&archive, out),
             None => verify::verify(&log_directory(dir)?, out),
         },
-        WalVerb::Stat { dir, past_damage } => stat::stat(&Logs::at(dir, *past_damage)?, out),
+        WalVerb::Stat { dir, past_damage } => stat::stat(&Logs::at(dir, *past_damage, keys)?, out),
     }
 }
 
@@ -140,7 +146,7 @@ mod tests {
 
     fn run(verb: WalVerb) -> (Result<()>, String) {
         let mut out = Vec::new();
-        let result = wal(&WalArguments { verb }, &mut out);
+        let result = wal(&WalArguments { verb, keys: KeyOption::default() }, &mut out);
         (result, String::from_utf8(out).unwrap())
     }
 

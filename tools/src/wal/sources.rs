@@ -13,7 +13,7 @@ use holdfast_storage::log::{RecordView, VisitError, reader};
 use holdfast_storage::writers::{ChangeReader, NOTE_LASTS_MS};
 
 use super::read_log::{self, log_directory};
-use crate::archives::{Archive, ArchiveOptions, short};
+use crate::archives::{Archive, ArchiveOptions, KeyOption, short};
 use crate::progress::{WalkProgress, new_bar};
 
 /// Which logs are read, and from when to when.
@@ -47,9 +47,11 @@ fn url_of(place: &Path) -> Option<String> {
 }
 
 /// The archive, if this is a URL.
-pub(super) fn archive_at(place: &Path) -> Result<Option<Archive>> {
+pub(super) fn archive_at(place: &Path, keys: &KeyOption) -> Result<Option<Archive>> {
     url_of(place)
-        .map(|url| ArchiveOptions { archive: Some(url), ..ArchiveOptions::default() }.open(None))
+        .map(|url| {
+            ArchiveOptions { archive: Some(url), keys: keys.clone(), ..ArchiveOptions::default() }.open(None)
+        })
         .transpose()
 }
 
@@ -104,8 +106,8 @@ impl Span {
 
 impl Logs {
     /// The log of one directory, or an archive.
-    pub(super) fn at(place: &Path, past_damage: bool) -> Result<Self> {
-        match archive_at(place)? {
+    pub(super) fn at(place: &Path, past_damage: bool, keys: &KeyOption) -> Result<Self> {
+        match archive_at(place, keys)? {
             Some(archive) => archive.into_one().map(Self::Archive),
             None => Ok(Self::Directories(vec![log_directory(place)?], past_damage)),
         }

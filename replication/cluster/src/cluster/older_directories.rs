@@ -57,6 +57,32 @@ impl Cluster {
         lacks && self.settings.compares_logs && is_in_sync()
     }
 
+    /// Whether this master should not have its new start recorded yet. If its directory is an older one, an
+    /// election has to begin first, so that the newer directory can come back
+    /// (`ShardRegister::last_acknowledging_start`). Safety does not
+    /// depend on that, and the others may reach this node only once it is recorded. So the wait has an end.
+    pub(super) fn delays_own_start(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
+        let registry = self.registry.clone();
+        let (Some((shard, register)), Some(mine)) = (registry.shard_of(self.me), self.my_positions(now_ms))
+        else {
+            return false;
+        };
+        if register.master != self.me || register.is_electing() || !registry.serves_slots(self.me) {
+            return false;
+        }
+        let waited_ms = now_ms.saturating_sub(*self.unrecorded_ms.get_or_insert(now_ms));
+        if !mine.outdated {
+            return waited_ms < COMPARE_LOGS_MS
+                && !detector(&registry, self, now_ms).has_majority(&self.table);
+        }
+        self.propose(
+            now_ms,
+            Change::BeginElection { shard, expected: register.expected(), candidate: None },
+            out,
+        );
+        waited_ms < COMPARE_LOGS_MS + self.node_timeout_ms()
+    }
+
     /// Whether this node, which is to lead after a start, has no less than the voters remember and the others
     /// in sync have. Their logs are never longer than that of the master that wrote them, unless its
     /// directory was replaced by an older one. Then an election decides. Members that do not answer are

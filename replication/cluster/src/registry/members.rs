@@ -54,7 +54,7 @@ impl Registry {
         };
         self.current_epoch = self.current_epoch.max(epoch);
         self.add_shard(node, epoch);
-        self.slots.set(&free, Some(node.shard));
+        self.set_by_hand(&free, Some(node.shard));
         self.nodes.insert(node.id, node.clone());
         self.forgotten.retain(|&id| id != node.id);
         Ok(Outcome::Joined { epoch, dropped: SlotRange::fold(taken) })
@@ -62,7 +62,7 @@ impl Registry {
 
     /// Adds a shard whose only member is `of`.
     fn add_shard(&mut self, of: &NodeRecord, epoch: Epoch) {
-        self.shards.insert(of.shard, ShardRegister::new(of.id, of.incarnation, epoch));
+        self.shards.insert(of.shard, ShardRegister::new(of.id, epoch));
     }
 
     pub(super) fn forget(&mut self, node: NodeId, by: NodeId) -> Result<Outcome, Refusal> {
@@ -134,7 +134,7 @@ impl Registry {
         if !register.remove(node, epoch) {
             self.shards.remove(&shard);
             let slots: Vec<_> = self.slots.of_shard(shard).collect();
-            self.slots.set(&slots, None);
+            self.set_by_hand(&slots, None);
         } else if register.epoch == epoch {
             self.current_epoch = epoch;
         }

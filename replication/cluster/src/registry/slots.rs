@@ -1,13 +1,48 @@
 //! Changes of the slots' owners.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use holdfast_ids::{NodeId, SlotId, SlotRange};
+use holdfast_ids::{NodeId, ShardId, SlotId, SlotRange};
 
 use super::{Registry, ShardState};
 use crate::change::{Outcome, Refusal};
 
+fn each(ranges: &[SlotRange]) -> BTreeSet<SlotId> {
+    ranges.iter().flat_map(|range| range.slots()).collect()
+}
+
 impl Registry {
+    /// The slots that the shard owns and that have come to it by a move, in ascending order.
+    pub fn moved_in(&self, shard: ShardId) -> Vec<SlotId> {
+        self.moved(shard).filter(|slot| self.slots.owner(*slot) == Some(shard)).collect()
+    }
+
+    /// The slots that have come to the shard or left it by a move, in ascending order.
+    pub fn moved(&self, shard: ShardId) -> impl Iterator<Item = SlotId> + '_ {
+        self.shards
+            .get(&shard)
+            .into_iter()
+            .flat_map(|register| &register.moved)
+            .flat_map(|range| range.slots())
+    }
+
+    /// Whether the slot has left the shard by a move, so that another shard has got its keys.
+    pub fn has_moved_out(&self, shard: ShardId, slot: SlotId) -> bool {
+        let has_it = |range: &SlotRange| (range.first..=range.last).contains(&slot);
+        let has_moved = self.shards.get(&shard).is_some_and(|register| register.moved.iter().any(has_it));
+        has_moved && self.slots.owner(slot).is_some_and(|owner| owner != shard)
+    }
+
+    /// Changes the owner of slots without their keys. Whatever keys a shard has in them may be the only copy
+    /// from now on.
+    pub(super) fn set_by_hand(&mut self, slots: &[SlotRange], owner: Option<ShardId>) {
+        self.slots.set(slots, owner);
+        for register in self.shards.values_mut().filter(|register| !register.moved.is_empty()) {
+            register.moved = SlotRange::fold(&each(&register.moved) - &each(slots));
+        }
+    }
+
     pub(super) fn assign(&mut self, node: NodeId, slots: &[SlotRange]) -> Result<Outcome, Refusal> {
         let shard = self.record(node)?.shard;
         if !self.is_master(node) {
@@ -17,7 +52,7 @@ impl Registry {
         if let Some(slot) = busy {
             return Err(Refusal::SlotBusy(slot));
         }
-        self.slots.set(slots, Some(shard));
+        self.set_by_hand(slots, Some(shard));
         Ok(Outcome::Done)
     }
 
@@ -26,7 +61,7 @@ impl Registry {
         if let Some(slot) = free {
             return Err(Refusal::SlotUnassigned(slot));
         }
-        self.slots.set(slots, None);
+        self.set_by_hand(slots, None);
         Ok(Outcome::Done)
     }
 
@@ -47,6 +82,11 @@ impl Registry {
             return Err(Refusal::SlotElsewhere(slot));
         }
         self.slots.set(slots, Some(to));
+        for shard in [from, to].into_iter().filter(|_| from != to) {
+            if let Some(register) = self.shards.get_mut(&shard) {
+                register.moved = SlotRange::fold(&each(&register.moved) | &each(slots));
+            }
+        }
         Ok(if from == to || slots.is_empty() { Outcome::Unchanged } else { Outcome::Done })
     }
 
@@ -59,7 +99,7 @@ impl Registry {
         if slots.is_empty() {
             return Ok(Outcome::Unchanged);
         }
-        self.slots.set(&slots, None);
+        self.set_by_hand(&slots, None);
         Ok(Outcome::Done)
     }
 }

@@ -10,7 +10,7 @@ use holdfast_cluster::message::LogReport;
 use holdfast_cluster::promotion::{Decision, Election, MemberState, Rules};
 use holdfast_cluster::shard_register::{self, ShardRegister};
 use holdfast_cluster::{Expected, Health, Refusal};
-use holdfast_ids::{CommitLimit, Epoch, Incarnation, LogPoint, Lsn, NodeId, ShardId};
+use holdfast_ids::{CommitLimit, Epoch, LogPoint, Lsn, NodeId, ShardId};
 
 use crate::state::{
     MEMBERS_MAX, MasterState, Node, Pending, Proposal, Register, ReportedPositions, Set, State, bit,
@@ -43,7 +43,7 @@ fn set(ids: &BTreeSet<NodeId>) -> Set {
 
 impl Register {
     fn real_register(&self, members: u8, allows_unclean: bool) -> ShardRegister {
-        let mut real = ShardRegister::new(id(self.master), Incarnation(1), Epoch(self.epoch.into()));
+        let mut real = ShardRegister::new(id(self.master), Epoch(self.epoch.into()));
         real.replicas = ids((bit(members) - 1) & !bit(self.master));
         real.in_sync = ids(self.in_sync);
         real.generation = NOW;

@@ -146,6 +146,7 @@ impl Driver {
             result_sender,
             remembered_logs: remembered_logs::open(metadata),
             is_start_noted: false,
+            starts_of_data: Vec::new(),
             look_ups: Default::default(),
             last_slow_tick_ms: 0,
             next_tick_ms: 0,

@@ -25,6 +25,7 @@ impl Driver {
             return;
         }
         self.is_start_noted = true;
+        self.use_data_if_newest(registry);
         let store = self.store.clone();
         platform::spawn(async move {
             let noted = platform::spawn_blocking(move || store.directory().note_start_recorded()).await;
@@ -32,6 +33,31 @@ impl Driver {
                 tracing::warn!(%error, "that this start is recorded could not be stored; the next start names it again");
             }
         });
+    }
+
+    /// Takes back that this directory is outdated, if the later starts of its node have acknowledged nothing:
+    /// somebody has started an older directory by mistake, and has brought this one back. `registry` has this
+    /// start recorded, so no other start can acknowledge anything from now on.
+    fn use_data_if_newest(&mut self, registry: &Registry) {
+        let (me, starts) = (self.me.identity().node, std::mem::take(&mut self.starts_of_data));
+        let last = registry.shard_of(me).and_then(|(_, register)| register.last_acknowledging_start(me));
+        if !last.is_some_and(|last| starts.contains(&last)) {
+            return;
+        }
+        let member = self.stream.member.clone();
+        let work = move || {
+            match member.store.use_outdated() {
+                Ok(false) => {}
+                Ok(true) => tracing::info!(
+                    "the later starts of this node have acknowledged nothing: this directory has all its writes after all"
+                ),
+                Err(error) => {
+                    tracing::error!(%error, "this directory has all writes of its node, but cannot be loaded")
+                }
+            }
+            member.changed.notify_one();
+        };
+        platform::spawn(async move { drop(platform::spawn_blocking(work).await) });
     }
 
     /// The only voter of a cluster needs no other node to lead, so nobody would tell it that it is a copy. It
@@ -100,6 +126,10 @@ impl Driver {
         // If this process has led until now, it stops.
         let (shard, epoch) = (self.store.shard_id(), self.stream.member.fence());
         self.stream.orders.send(RoleOrder::Fence { shard, epoch }).map_err(|_| ended())?;
+        if self.store.is_complete() {
+            let claim = own_start(&self.store.directory().identity());
+            self.starts_of_data = [claim.follows, vec![claim.incarnation]].concat();
+        }
         let store = self.store.clone();
         let followed = platform::spawn_blocking(move || store.follow_later_start(recorded)).await;
         followed.map_err(std::io::Error::other)??;
@@ -112,6 +142,7 @@ impl Driver {
         let others: Vec<_> =
             registry.nodes.values().filter(|node| node.id != self.me.identity().node).cloned().collect();
         let joined = self.group.join(self.me.identity(), cluster, &others).await;
+        self.feed_positions().await;
         self.feed(Input::OwnRecord(myself)).await;
         Ok(joined?)
     }

@@ -13,6 +13,7 @@ use holdfast_replication::Handle;
 use holdfast_storage::log::OpenError;
 use holdfast_storage::log::reader::open_segments;
 use holdfast_storage::log::segment_scan::SegmentScan;
+use holdfast_storage::transfer::LackingSlots;
 
 use super::show::known_node;
 use crate::command_table::arguments::{integer, slot_number};
@@ -237,19 +238,28 @@ fn reset(context: &NodeContext<'_, '_, '_>, handle: Handle, mode: Option<&[u8]>)
 /// CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS without YES: says what would be lost, and changes nothing.
 fn loss_to_accept(context: &NodeContext<'_, '_, '_>, handle: Handle) -> CommandResult<Next> {
     let (protocol, now_ms) = (context.session.protocol, context.call.data.now_ms());
-    let directory = context.node.store.log().directory().to_owned();
+    let store = context.node.store.clone();
     Ok(Next::ReplyLater(Box::pin(async move {
         let newest_ms = async {
             handle.failover(Failover::AcceptLoss { only_asks: true }).await?;
-            let newest = platform::spawn_blocking(move || newest_record_ms(&directory)).await;
+            let moved_in = handle.view().registry.moved_in(store.shard_id());
+            let look = move || {
+                Ok::<_, OpenError>((
+                    newest_record_ms(store.log().directory())?,
+                    LackingSlots::among(&store, &moved_in),
+                ))
+            };
+            let newest = platform::spawn_blocking(look).await;
             newest.map_err(|error| format!("ERR {error}"))?.map_err(|error| format!("ERR {error}"))
         };
         let newest_ms = newest_ms.await;
         encoded(protocol, |reply| match newest_ms {
-            Ok(newest_ms) => {
+            Ok((newest_ms, LackingSlots { not_received, empty })) => {
+                let (not_received, empty) = (SlotRange::list(not_received), SlotRange::list(empty));
                 let text = format!(
                     "newest_write_ms:{newest_ms}\r\nnewest_write_seconds_ago:{}\r\nwhat_was_acknowledged_after_that:is lost with the \
-                     members that were in sync\r\nto_accept_that:CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS YES\r\n",
+                     members that were in sync\r\nmoved_in_slots_not_received:{not_received}\r\nmoved_in_slots_without_keys:{empty}\r\n\
+                     to_accept_that:CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS YES\r\n",
                     now_ms.saturating_sub(newest_ms) / 1000
                 );
                 reply.verbatim(b"txt", text.as_bytes());

@@ -10,7 +10,7 @@ use holdfast_ids::{NodeId, SlotRange};
 use holdfast_replication::{Handle, MoveName, MoveStage, SlotMove, new_move_name};
 
 use super::change::{Answer, answered, propose, ranges};
-use super::show::{known_node, nodes, range_text};
+use super::show::{known_node, nodes};
 use crate::command_table::arguments::{is, slot_number};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, Next, NodeContext, encoded};
@@ -161,7 +161,7 @@ fn named<'m>(words: &[&[u8]], moves: impl Iterator<Item = &'m SlotMove>) -> Comm
 }
 
 fn show_task(one: &SlotMove, reply: &mut ReplyWriter<'_>) {
-    let slots: Vec<String> = one.slots.iter().map(|range| range_text(*range)).collect();
+    let slots: Vec<String> = one.slots.iter().map(ToString::to_string).collect();
     let state = match one.stage {
         MoveStage::Success => "completed",
         stage => stage.name(),
@@ -238,7 +238,7 @@ pub fn cancel_slot_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Han
     let answer: Answer = Box::pin(async move {
         let mut ended = handle.cancel_moves().await?;
         ended.retain(|one| one.stage == MoveStage::Success);
-        let moved = ended.iter().flat_map(|one| &one.slots).map(|range| range_text(*range));
+        let moved = ended.iter().flat_map(|one| &one.slots).map(ToString::to_string);
         let moved: Vec<String> = moved.collect();
         match moved.is_empty() {
             true => Ok(()),

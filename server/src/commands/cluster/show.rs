@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use holdfast_cluster::view::{Health, NodeView, View};
-use holdfast_ids::{Lsn, NodeId, SlotRange};
+use holdfast_ids::{Lsn, NodeId};
 use holdfast_replication::Handle;
 
 use crate::command_table::arguments::{integer, slot_number};
@@ -95,7 +95,7 @@ pub fn node_line(view: &View, node: &NodeView, now_ms: u64) -> String {
     );
     for range in &node.slots {
         line.push(' ');
-        line.push_str(&range_text(*range));
+        line.push_str(&range.to_string());
     }
     line
 }
@@ -119,15 +119,6 @@ fn flags(node: &NodeView) -> String {
         flags.push("insync");
     }
     flags.join(",")
-}
-
-/// A range as `0-5460`, or `7` for a single slot.
-pub fn range_text(range: SlotRange) -> String {
-    if range.first == range.last {
-        range.first.to_string()
-    } else {
-        format!("{}-{}", range.first, range.last)
-    }
 }
 
 /// CLUSTER SLOTS

@@ -1,5 +1,6 @@
 //! How a command changes its slots: each mutation is applied at once, and all are logged together at the end.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
@@ -217,6 +218,33 @@ impl LockedSlots<'_> {
             self.mutate_at(position, &Mutation::SetInteger { key: TOKENS.into(), value });
             self.database = selected;
         }
+    }
+
+    /// Drops the command's records, after `restore` has given the changed slots their old contents.
+    ///
+    /// # Errors
+    /// What `restore` returns. The records stay then.
+    pub(crate) fn take_back<E>(
+        &mut self,
+        restore: impl FnOnce(&mut BTreeMap<SlotId, &mut Slot>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let held = self.held.iter_mut().zip(&self.scratch.records).filter(|(_, records)| !records.is_empty());
+        let mut changed: BTreeMap<_, _> = held.map(|(held, _)| (held.id, &mut *held.slot)).collect();
+        let places: Vec<_> = changed.values().map(|slot| (slot.newest_lsn, slot.unimaged_from())).collect();
+        restore(&mut changed)?;
+        for (slot, (newest_lsn, unimaged_from)) in changed.into_values().zip(places) {
+            // A replay knows where the last record ends, but not where its group does.
+            slot.newest_lsn = newest_lsn;
+            if let Some(lsn) = unimaged_from {
+                slot.mark_imaged(slot.sequence, lsn);
+                slot.note_record_from(lsn);
+            }
+            self.slots.update_totals(slot);
+        }
+        self.scratch.records.iter_mut().for_each(SlotRecords::clear);
+        (self.has_changes, self.scratch.uncommitted) = (false, Uncommitted::default());
+        self.slots.observer().inspect(|observer| observer.changes_reported());
+        Ok(())
     }
 
     /// Appends the command's records to the log, all or nothing, and releases the slots. Returns the LSN for

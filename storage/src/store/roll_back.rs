@@ -1,0 +1,263 @@
+//! Takes back what a transaction or script has changed and not committed. No old values are kept for that,
+//! because every command would pay for them. The changed slots are loaded again from their images and the
+//! log, which takes about as long as reading the log since the last checkpoint twice.
+//!
+//! A checkpoint may run meanwhile. It cannot release a record that a locked slot still needs, because it has
+//! to lock the slot to mark it as imaged. But it can replace the slot's image, and release log that has no
+//! record of the slot. The slot's sequence numbers show that nothing was left out.
+
+use std::collections::BTreeMap;
+
+use holdfast_ids::{Lsn, SlotId, SlotSequence};
+use parking_lot::Mutex;
+
+use super::state::Store;
+use super::truncate::RebuildError;
+use crate::checkpoint::image_format::{Entry, ImageStamp};
+use crate::checkpoint::load::{ImageVisitor, load_one};
+use crate::log::format::view_checked_record;
+use crate::log::{ReadError, RecordKind, RecordView};
+use crate::node_state::ImageOf;
+use crate::slot_images::load_entry;
+use crate::slots::{LockedSlots, ReplayError, Slot};
+
+const CHUNK_BYTES: usize = 1 << 20;
+
+impl Store {
+    /// Takes back all changes of `data`, which stays locked. Clients that watch keys of the changed slots are
+    /// told of a change, and copies of these slots begin anew.
+    ///
+    /// # Errors
+    /// When an image or the log cannot be read. `data` keeps its changes then.
+    ///
+    /// # Panics
+    /// When what has just been read and checked cannot be loaded. The slots are of no use then.
+    pub fn roll_back(&self, data: &mut LockedSlots<'_>) -> Result<(), RebuildError> {
+        data.take_back(|changed| {
+            // Checked first and then loaded in place: a second copy of the slots might not fit into memory.
+            let oldest = changed.values().filter_map(|slot| slot.unimaged_from()).min();
+            let from = oldest.unwrap_or(Lsn(u64::MAX));
+            self.check_history(changed, from)?;
+            if let Err(error) = self.load_again(changed, from) {
+                panic!("slots cannot be loaded again to roll a transaction or script back: {error}");
+            }
+            Ok(())
+        })
+    }
+
+    /// Checks that images and log have every record of these slots.
+    fn check_history(&self, slots: &BTreeMap<SlotId, &mut Slot>, from: Lsn) -> Result<(), RebuildError> {
+        let mut reached = BTreeMap::new();
+        for &id in slots.keys() {
+            let stamp = FindsSequence::default();
+            self.load_image(id, &stamp)?;
+            reached.insert(id, stamp.0.into_inner());
+        }
+        self.for_each_record(from, |record| {
+            let header = &record.header;
+            if let Some(known) = reached.get_mut(&header.slot).filter(|known| known.next() == header.sequence)
+            {
+                *known = header.sequence;
+            }
+            Ok(())
+        })?;
+        match slots.iter().find(|(id, slot)| reached[*id] != slot.sequence()) {
+            None => Ok(()),
+            Some((&id, slot)) => {
+                let (known, found, lsn) = (reached[&id], slot.sequence(), slot.newest_lsn());
+                Err(ReplayError::Gap { slot: id, known, found, lsn }.into())
+            }
+        }
+    }
+
+    fn load_again(&self, slots: &mut BTreeMap<SlotId, &mut Slot>, from: Lsn) -> Result<(), RebuildError> {
+        for (&id, slot) in slots.iter_mut() {
+            slot.begin_load(SlotSequence::ZERO, Lsn::ZERO);
+            self.load_image(id, &LoadsSlot(Mutex::new(slot)))?;
+        }
+        self.for_each_record(from, |record| match slots.get_mut(&record.header.slot) {
+            Some(slot) => slot.replay(record).map(drop),
+            None => Ok(()),
+        })
+    }
+
+    /// Reads the slot's newest image, if it has one.
+    fn load_image(&self, id: SlotId, visitor: &impl ImageVisitor) -> Result<(), RebuildError> {
+        loop {
+            let row = self.manifest().row(ImageOf::Slot(id));
+            match load_one(self.manifest(), ImageOf::Slot(id), visitor) {
+                // A checkpoint has removed its file.
+                Err(_) if self.manifest().row(ImageOf::Slot(id)) != row => {}
+                result => return Ok(result.map(drop)?),
+            }
+        }
+    }
+
+    /// Visits the records with mutations from `from` on that the images may lack, written or not.
+    fn for_each_record(
+        &self,
+        from: Lsn,
+        mut visit: impl FnMut(&RecordView<'_>) -> Result<(), ReplayError>,
+    ) -> Result<(), RebuildError> {
+        let mut visit_all = |mut bytes: &[u8], mut lsn: Lsn| {
+            while !bytes.is_empty() {
+                let record = view_checked_record(bytes, lsn);
+                if record.header.kind == RecordKind::Mutations {
+                    visit(&record)?;
+                }
+                (lsn, bytes) = (record.end(), &bytes[record.bytes.len()..]);
+            }
+            Ok::<(), ReplayError>(())
+        };
+        // Writing them could fail: a full disk is one of the reasons for rolling back.
+        let (written, unwritten) = self.log.unwritten();
+        let (mut at, mut chunk) = (from.max(self.manifest().covered_lsn()), Vec::new());
+        while at < written {
+            chunk.clear();
+            let bytes = CHUNK_BYTES.min(written.since(at) as usize);
+            match self.log.read_records(at, bytes, &mut chunk) {
+                Err(ReadError::TooOld { first, .. }) => at = first,
+                result => visit_all(&chunk, std::mem::replace(&mut at, result?))?,
+            }
+        }
+        Ok(visit_all(&unwritten, written)?)
+    }
+}
+
+/// Has an image's checksums verified, and keeps its sequence.
+#[derive(Default)]
+struct FindsSequence(Mutex<SlotSequence>);
+
+impl ImageVisitor for FindsSequence {
+    fn on_image(&self, stamp: &ImageStamp, _keys: u64) {
+        *self.0.lock() = stamp.sequence;
+    }
+
+    fn on_entry(&self, _stamp: &ImageStamp, _entry: Entry<'_>) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+/// Loads an image into a slot that the caller has locked.
+struct LoadsSlot<'s>(Mutex<&'s mut Slot>);
+
+impl ImageVisitor for LoadsSlot<'_> {
+    fn on_image(&self, stamp: &ImageStamp, keys: u64) {
+        let mut slot = self.0.lock();
+        slot.begin_load(stamp.sequence, stamp.lsn);
+        slot.reserve_for_keys(keys as usize);
+    }
+
+    fn on_entry(&self, _stamp: &ImageStamp, entry: Entry<'_>) -> Result<(), String> {
+        load_entry(&mut self.0.lock(), entry).map_err(|error| error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+    use crate::log::LogConfig;
+    use crate::mutation::Mutation;
+    use crate::slots::Scratch;
+    use crate::store::StoreConfig;
+
+    const KEYS: [&[u8]; 3] = [b"imaged", b"logged", b"new"];
+
+    fn open(path: &Path) -> Arc<Store> {
+        let log = LogConfig { segment_size: 1 << 20, ..LogConfig::default() };
+        let config = StoreConfig { log, load_threads: 1, checkpoint_log_size: 0, retain_bytes: 0 };
+        Store::open(path, config).unwrap().0
+    }
+
+    fn push(data: &mut LockedSlots<'_>, key: &[u8], number: u64) {
+        let member = format!("{number:0500}");
+        data.mutate(&Mutation::SetAdd {
+            key: key.into(),
+            members: [member.as_bytes().into()].into_iter().collect(),
+        });
+    }
+
+    fn commit(store: &Store, key: &[u8], number: u64) {
+        let mut scratch = Scratch::default();
+        let mut data = store.lock(&[SlotId::of_key(key)], 1, &mut scratch);
+        push(&mut data, key, number);
+        data.commit().unwrap();
+    }
+
+    /// What has to be the same after a rollback.
+    fn state(store: &Store) -> impl PartialEq + std::fmt::Debug + use<> {
+        let of = |slot: &mut Slot| (slot.digest(), slot.sequence(), slot.newest_lsn());
+        (KEYS.map(|key| store.slots.with(SlotId::of_key(key), of)), store.slots.key_count())
+    }
+
+    fn change_all_and_roll_back(store: &Store) -> Result<(), RebuildError> {
+        let mut scratch = Scratch::default();
+        let mut data = store.lock_for_script(&[], 1, &mut scratch);
+        for key in KEYS {
+            assert!(data.hold(SlotId::of_key(key)));
+            data.flush_slot(SlotId::of_key(key));
+            push(&mut data, key, u64::MAX);
+        }
+        data.count_memory(KEYS.map(SlotId::of_key).into_iter());
+        let result = store.roll_back(&mut data);
+        assert_eq!(data.has_changes(), result.is_err());
+        data.commit().unwrap();
+        result
+    }
+
+    #[test]
+    fn slots_come_back_from_images_the_log_and_records_that_are_not_written_yet() {
+        let temp = tempfile::tempdir().unwrap();
+        let store = open(temp.path());
+        commit(&store, KEYS[0], 0);
+        store.checkpoint().unwrap();
+        commit(&store, KEYS[1], 1);
+        store.log.write_up_to(store.log.end().lsn).unwrap();
+        commit(&store, KEYS[1], 2);
+        let (before, end) = (state(&store), store.log.end());
+        change_all_and_roll_back(&store).unwrap();
+        assert_eq!((state(&store), store.log.end()), (before, end));
+        // The next checkpoint still knows which slots it needs.
+        assert_eq!(store.checkpoint().unwrap().slots, 1);
+    }
+
+    #[test]
+    fn checkpoints_may_replace_images_and_release_log_meanwhile() {
+        let temp = tempfile::tempdir().unwrap();
+        let (store, is_done) = (open(temp.path()), AtomicBool::new(false));
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_done.load(Ordering::Relaxed) {
+                    store.checkpoint().unwrap();
+                }
+            });
+            let is_right = (0..150).all(|round| {
+                commit(&store, KEYS[round as usize % 2], round);
+                (0..40).for_each(|number| commit(&store, b"elsewhere", 40 * round + number));
+                let before = state(&store);
+                change_all_and_roll_back(&store).is_ok() && state(&store) == before
+            });
+            is_done.store(true, Ordering::Relaxed);
+            assert!(is_right);
+        });
+    }
+
+    #[test]
+    fn with_a_damaged_image_the_slots_stay_as_they_are() {
+        let temp = tempfile::tempdir().unwrap();
+        let store = open(temp.path());
+        commit(&store, KEYS[0], 0);
+        store.checkpoint().unwrap();
+        let row = store.manifest().row(ImageOf::Slot(SlotId::of_key(KEYS[0]))).unwrap();
+        let path = crate::checkpoint::image_files::path_of(store.manifest().directory(), row.file);
+        let mut bytes = std::fs::read(&path).unwrap();
+        bytes[(row.offset + row.length - 1) as usize] ^= 1;
+        std::fs::write(path, bytes).unwrap();
+        assert!(change_all_and_roll_back(&store).is_err());
+        assert_eq!(store.slots.key_count(), 3);
+    }
+}
