@@ -342,11 +342,36 @@ tests:
   - name: the archive does not answer
     interval: 5s
     input_series:
-      - {series: 'holdfast_archive_state{job="holdfast", instance="a", state="ok"}', values: 0x99}
+      - {series: 'holdfast_archive_state{job="holdfast", instance="a", state="behind"}', values: 1x99}
     promql_expr_test:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45s
         exp_samples: [{labels: '{alertname="HoldfastArchiveBehind"}', value: 1}]
+  - name: it has forked
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_archive_state{job="holdfast", instance="a", state="forked"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastArchiveNotRestorable"}', value: 1}]
+  - name: it has lost moments
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_archive_lost_until_timestamp_seconds{job="holdfast", instance="a"}', values: 1000x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastArchiveLostMoments"}', value: 1}]
+  - name: its settings differ
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_archive_keep_seconds{job="holdfast", instance="a"}', values: 86400x99}
+      - {series: 'holdfast_archive_keep_seconds{job="holdfast", instance="b"}', values: 0x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastArchiveSettingsDiffer"}', value: 1}]
   - name: its backlog
     interval: 5s
     input_series:

@@ -227,12 +227,33 @@ groups:
           summary: "Replicas of {{ $labels.instance }} copy everything again and again"
           runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastfullcopiesoften
       - alert: HoldfastArchiveBehind
-        expr: holdfast_archive_state{state="ok"} == 0
+        expr: sum without (state) (holdfast_archive_state{state=~"starting|behind|gap"}) > 0
         for: 30s
         labels: {severity: warning}
         annotations:
           summary: "The archive lacks writes of {{ $labels.instance }}"
           runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastarchivebehind
+      - alert: HoldfastArchiveNotRestorable
+        expr: sum without (state) (holdfast_archive_state{state=~"damaged|forked|unshared"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The data of {{ $labels.instance }} cannot be restored from the archive as it is"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastarchivenotrestorable
+      - alert: HoldfastArchiveLostMoments
+        expr: holdfast_archive_lost_until_timestamp_seconds > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.instance }} has lost the moments before {{ $value | humanizeTimestamp }}"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastarchivelostmoments
+      - alert: HoldfastArchiveSettingsDiffer
+        expr: max by (job) (holdfast_archive_keep_seconds) != min by (job) (holdfast_archive_keep_seconds)
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The nodes of {{ $labels.job }} have different values of archive-keep"
+          runbook_url: file:///usr/share/doc/holdfast/failure-modes.md#holdfastarchivesettingsdiffer
       - alert: HoldfastArchiveBacklogNearlyFull
         expr: holdfast_archive_backlog_bytes / (holdfast_archive_backlog_max_bytes > 0) > 0.8
         for: 30s

@@ -1,8 +1,9 @@
 //! How far this node's archive is, and which log is kept for it. `archiving.rs` does the work.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use holdfast_archive::upload::Progress;
+use holdfast_archive::ArchiveError;
+use holdfast_archive::upload::{Progress, Uploader, Verdict};
 use holdfast_ids::Lsn;
 use holdfast_storage::platform::files;
 use holdfast_storage::store::Store;
@@ -24,6 +25,14 @@ pub struct Report {
     pub url: String,
     /// How far that is.
     pub progress: Progress,
+    /// What the checks have found there.
+    pub verdict: Verdict,
+    /// The last repair that was begun; see [`ArchiveState::repairs`].
+    pub repair: u64,
+    /// The thread has taken a step with this archive.
+    pub has_begun: bool,
+    /// The node is a replica.
+    pub is_replica: bool,
     /// Why the last step has failed; empty if it has not.
     pub error: String,
     /// Since when this node has had something to upload, wall clock, ms; `None`: it has nothing, or is no
@@ -36,10 +45,18 @@ pub struct Report {
 pub enum Health {
     /// There is none.
     Off,
-    /// It is within `archive-delay`.
+    /// The last look has found all that a restore needs, and it is within `archive-delay`.
     Ok,
-    /// It is not, but this node still has all that it lacks.
+    /// This node has not looked yet.
+    Starting,
+    /// The storage fails or is slow, but this node still has all that it lacks.
     Behind,
+    /// The present moment lacks an object, until the master has mended that.
+    Damaged,
+    /// It has another log of this shard, too.
+    Forked,
+    /// This node does not see there what others upload.
+    Unshared,
     /// The present moment cannot be restored, until the images of all slots are uploaded.
     Gap,
 }
@@ -50,6 +67,10 @@ impl Health {
         match self {
             Self::Off => "off",
             Self::Ok => "ok",
+            Self::Starting => "starting",
+            Self::Damaged => "damaged",
+            Self::Forked => "forked",
+            Self::Unshared => "unshared",
             Self::Behind => "behind",
             Self::Gap => "gap",
         }
@@ -57,6 +78,21 @@ impl Health {
 }
 
 impl Report {
+    /// Notes what the node is, before a step.
+    pub fn note_role(&mut self, leads: bool, is_replica: bool) {
+        let is_due = leads || self.progress.stretch.is_some();
+        self.due_since_ms = is_due.then(|| self.due_since_ms.unwrap_or_else(platform::wall_clock_ms));
+        self.is_replica = is_replica;
+    }
+
+    /// Notes how a step has gone. There is no uploader while the storage cannot be opened.
+    pub fn note_step(&mut self, uploader: Option<&Uploader>, error: Option<&ArchiveError>) {
+        self.progress = uploader.map(|uploader| uploader.progress).unwrap_or_default();
+        self.verdict = uploader.map(|uploader| uploader.verdict().clone()).unwrap_or_default();
+        self.error =
+            error.map(ToString::to_string).or_else(|| self.verdict.error.clone()).unwrap_or_default();
+    }
+
     /// For how long acknowledged writes may be missing in the archive, ms. Only a master knows it.
     pub fn behind_ms(&self) -> u64 {
         let since =
@@ -78,7 +114,32 @@ impl Report {
             () if !self.error.is_empty() || self.behind_ms() > config.archive_delay * 1000 + GRACE_MS => {
                 Health::Behind
             }
+            () if !self.has_begun || self.due_since_ms.is_some() && stretch.is_none() => Health::Starting,
+            () if !self.verdict.rivals.is_empty() => Health::Forked,
+            () if self.verdict.damage.is_some() || self.verdict.is_mending => Health::Damaged,
+            () if !self.verdict.absent.is_empty() && (self.is_replica || stretch.is_some()) => {
+                Health::Unshared
+            }
             () => Health::Ok,
+        }
+    }
+
+    /// What is wrong in this state, in one line; empty if nothing is known.
+    pub fn trouble(&self, health: Health) -> String {
+        let Verdict { rivals, absent, damage, .. } = &self.verdict;
+        match health {
+            Health::Forked => {
+                let (own, others) = (self.progress.stretch.unwrap_or_default().number, rivals.iter());
+                let others: Vec<String> = others.map(u64::to_string).collect();
+                format!("this node writes the stretch {own}, and another log is in {}", others.join(" and "))
+            }
+            Health::Damaged => damage.clone().unwrap_or_else(|| "another node has written to it".to_owned()),
+            Health::Unshared => {
+                let shards: Vec<String> =
+                    absent.iter().map(|shard| shard.to_string()[..8].to_owned()).collect();
+                format!("this node sees no uploads of the shard {}", shards.join(" and "))
+            }
+            _ => self.error.clone(),
         }
     }
 }
@@ -93,6 +154,8 @@ pub struct ArchiveState {
     pub has_thread: AtomicBool,
     /// It is to upload all that is committed, at once.
     pub is_asked: AtomicBool,
+    /// Number of repairs that were asked for.
+    pub repairs: AtomicU64,
 }
 
 impl ArchiveState {

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use holdfast_archive::check::Findings;
 use holdfast_archive::objects::{Listed, Objects};
-use holdfast_archive::prune::{Pruned, prune};
+use holdfast_archive::platform::Location;
 use holdfast_archive::upload::{Role, Settings, Uploader};
 use holdfast_archive::{ArchiveError, Result};
 use holdfast_ids::{ClusterId, SLOT_COUNT, SlotId, SlotRange};
@@ -22,8 +23,10 @@ use crate::platform;
 pub const PERIOD_MS: u64 = 50;
 /// The pause after an error.
 const RETRY_MS: u64 = 1000;
-/// How often old objects are deleted.
-const PRUNE_PERIOD_MS: u64 = 3_600_000;
+/// How often the node looks for deleted values on its own disk.
+const ERASE_PERIOD_MS: u64 = 600_000;
+/// Requests to a folder have no price, so this many times as much is read again there as in a bucket.
+const FOLDER_READING: u64 = 16;
 /// A backup ends when its client has taken nothing for this long.
 const BACKUP_PATIENCE_MS: u64 = 120_000;
 
@@ -64,13 +67,45 @@ pub fn settings(config: &Config) -> Settings {
         delay_ms: config.archive_delay * 1000,
         index_bytes: config.checkpoint_log_size,
         is_backup: false,
+        keep_ms: keep_ms(config),
+        reading: if let Ok(Location::Folder(_)) = Location::parse(&config.archive) {
+            FOLDER_READING
+        } else {
+            1
+        },
+    }
+}
+
+fn keep_ms(config: &Config) -> Option<u64> {
+    (!config.archive.is_empty() && config.archive_keep > 0).then_some(config.archive_keep * 86_400_000)
+}
+
+/// Begins to erase from the node's own disk what `archive-keep` does not allow there, if that is due. `last` is
+/// the thread that did it before, with its time and its setting.
+fn erase_if_due(node: &Node, config: &Config, last: &mut Option<(JoinHandle<()>, u64, u64)>) {
+    let (Some(keep_ms), now_ms) = (keep_ms(config), platform::wall_clock_ms()) else { return };
+    let is_due = last.as_ref().is_none_or(|(thread, at_ms, with_ms)| {
+        thread.is_finished() && (now_ms.abs_diff(*at_ms) >= ERASE_PERIOD_MS || *with_ms != keep_ms)
+    });
+    if !is_due {
+        return;
+    }
+    let store = node.store.clone();
+    let erase = move || {
+        if let Err(error) = store.erase_deleted(keep_ms) {
+            tracing::warn!(%error, "values that were deleted long ago are still on this node's disk; this is tried again in ten minutes");
+        }
+    };
+    match threads::spawn("erase", erase) {
+        Ok(thread) => *last = Some((thread, now_ms, keep_ms)),
+        Err(error) => tracing::warn!(%error, "the thread that erases deleted values cannot be started"),
     }
 }
 
 /// Once a second: starts the thread when an archive is configured, keeps and releases its log, and says when
 /// its state changes. A storage that hangs holds up none of this.
 pub async fn look_after(node: Arc<Node>) {
-    let (mut said, mut was_on) = (Health::Ok, false);
+    let (mut said, mut was_on, mut erased) = ((Health::Ok, Health::Ok), false, None);
     loop {
         let config = node.config.snapshot().clone();
         if !config.archive.is_empty() && !node.archive.has_thread.swap(true, Relaxed) {
@@ -88,11 +123,24 @@ pub async fn look_after(node: Arc<Node>) {
                 tracing::error!(%error, "log that the archive has could not be released");
             }
         }
+        erase_if_due(&node, &config, &mut erased);
         let report = node.archive.report(&config);
-        let (health, behind_s, error) =
-            (report.health(&node.store, &config), report.behind_ms() / 1000, &report.error);
-        match (std::mem::replace(&mut said, health), health) {
-            (Health::Ok | Health::Off, Health::Behind) => {
+        let health = report.health(&node.store, &config);
+        let (behind_s, error) = (report.behind_ms() / 1000, report.trouble(health));
+        // The masters of a new cluster do not all begin in the same second.
+        let is_settled = std::mem::replace(&mut said.1, health) == health || health != Health::Unshared;
+        let health = if is_settled { health } else { said.0 };
+        match (std::mem::replace(&mut said.0, health), health) {
+            (before, Health::Forked) if before != health => {
+                tracing::error!(error, "the archive has forked: a restore asks which timeline is meant");
+            }
+            (before, Health::Unshared) if before != health => {
+                tracing::warn!(
+                    error,
+                    "the archive is not the same for all nodes, or a master has not begun to upload"
+                );
+            }
+            (before, Health::Behind) if !matches!(before, Health::Behind | Health::Gap) => {
                 tracing::warn!(
                     behind_s,
                     error,
@@ -106,7 +154,7 @@ pub async fn look_after(node: Arc<Node>) {
                     "log that the archive lacks was released: these moments cannot be restored"
                 );
             }
-            (Health::Behind | Health::Gap, Health::Ok) => {
+            (before, Health::Ok) if !matches!(before, Health::Ok | Health::Off | Health::Starting) => {
                 tracing::info!(
                     restorable_from_ms = report.progress.restorable_from_ms,
                     "the archive has caught up"
@@ -127,26 +175,31 @@ fn upload(node: &Node) {
     threads::lower_priority();
     let (mut report, mut archive) = (Report::default(), None::<Archive>);
     let mut key_file = String::new();
+    let mut repair = 0;
     loop {
         let config = node.config.snapshot().clone();
         if report.url != config.archive || key_file != config.archive_key_file {
             key_file.clone_from(&config.archive_key_file);
-            (report, archive) = (Report { url: config.archive.clone(), ..Report::default() }, None);
+            (report, archive) = (Report { url: config.archive.clone(), repair, ..Report::default() }, None);
         }
         if report.url.is_empty() {
             rest(RETRY_MS);
             continue;
         }
-        let is_due = role(node).leads || report.progress.stretch.is_some();
-        report.due_since_ms = is_due.then(|| report.due_since_ms.unwrap_or_else(platform::wall_clock_ms));
+        report.note_role(role(node).leads, node.is_replica());
+        let asked = node.archive.repairs.load(Relaxed);
+        if let Some(archive) = archive.as_mut().filter(|_| asked > repair) {
+            archive.uploader.repair();
+            (repair, report.repair, report.verdict.is_repairing) = (asked, asked, true);
+        }
         // Now, because the step may hang.
         node.archive.set_report(report.clone());
+        report.has_begun = archive.is_some();
         let stepped = match &mut archive {
             Some(archive) => archive.step(node, &config),
             None => Archive::open(&report.url, &key_file).map(|opened| archive.replace(opened).is_none()),
         };
-        report.progress = archive.as_ref().map(|archive| archive.uploader.progress).unwrap_or_default();
-        report.error = stepped.as_ref().err().map(ToString::to_string).unwrap_or_default();
+        report.note_step(archive.as_ref().map(|archive| &archive.uploader), stepped.as_ref().err());
         node.archive.set_report(report.clone());
         match stepped {
             Ok(true) => {}
@@ -158,63 +211,36 @@ fn upload(node: &Node) {
 
 /// An archive that is open.
 struct Archive {
-    objects: Arc<dyn Objects>,
     uploader: Uploader,
-    /// The deletion of old objects has a thread of its own: its listing may take longer than `archive-delay`.
-    pruning: Option<JoinHandle<Result<Pruned>>>,
-    /// When it began last, monotonic clock, ms, and with which `archive-keep`.
-    pruned: Option<(u64, u64)>,
+    /// A check has a thread of its own: its listing may take longer than `archive-delay`.
+    checking: Option<JoinHandle<Result<Findings>>>,
 }
 
 impl Archive {
     fn open(url: &str, key_file: &str) -> Result<Self> {
         let objects = holdfast_archive::platform::open(url, true, key_file)?;
-        Ok(Self { uploader: Uploader::new(objects.clone()), objects, pruning: None, pruned: None })
+        Ok(Self { uploader: Uploader::new(objects), checking: None })
     }
 
     fn step(&mut self, node: &Node, config: &Config) -> Result<bool> {
         if node.archive.is_asked.swap(false, Relaxed) {
             self.uploader.hurry();
         }
+        if let Some(thread) = self.checking.take_if(|thread| thread.is_finished()) {
+            let panicked = |_| Err(ArchiveError::Node("the check of the archive has panicked".into()));
+            self.uploader.take(thread.join().unwrap_or_else(panicked));
+        }
         let has_more = self.uploader.step(&node.store, &|| role(node), settings(config))?;
-        self.prune(config.archive_keep);
-        Ok(has_more)
-    }
-
-    fn prune(&mut self, keep_days: u64) {
-        let progress = &mut self.uploader.progress;
-        match self.pruning.take_if(|thread| thread.is_finished()).and_then(|thread| thread.join().ok()) {
-            Some(Ok(Pruned { is_damaged: true, .. })) => return self.uploader.begin_again(),
-            Some(Ok(Pruned { deleted, restorable_from_ms, .. })) => {
-                progress.restorable_from_ms =
-                    progress.restorable_from_ms.map(|known| known.max(restorable_from_ms.unwrap_or(known)));
-                if deleted > 0 {
-                    tracing::info!(
-                        deleted,
-                        restorable_from_ms,
-                        "objects older than archive-keep were deleted from the archive"
-                    );
+        if let Some(check) = self.uploader.next_check(&node.store, settings(config)) {
+            match threads::spawn("archive-check", move || check.run()) {
+                Ok(thread) => self.checking = Some(thread),
+                Err(error) => {
+                    let why = format!("the check of the archive cannot be started: {error}");
+                    self.uploader.take(Err(ArchiveError::Node(why)));
                 }
             }
-            Some(Err(error)) => {
-                tracing::warn!(%error, "old objects could not be deleted from the archive; this is tried again in an hour")
-            }
-            None => {}
         }
-        let now_ms = platform::monotonic_ms();
-        let is_due =
-            self.pruned.is_none_or(|(at_ms, days)| now_ms - at_ms >= PRUNE_PERIOD_MS || days != keep_days);
-        let is_ready =
-            self.pruning.is_none() && progress.restorable_from_ms.is_some() && progress.published_ms > 0;
-        let Some(own) = progress.stretch.filter(|_| is_due && is_ready) else { return };
-        let (objects, keep_ms) = (self.objects.clone(), (keep_days > 0).then_some(keep_days * 86_400_000));
-        self.pruned = Some((now_ms, keep_days));
-        let started = threads::spawn("archive-prune", move || {
-            prune(&*objects, own, platform::wall_clock_ms(), keep_ms)
-        });
-        self.pruning = started
-            .inspect_err(|error| tracing::warn!(%error, "old objects are not deleted from the archive now"))
-            .ok();
+        Ok(has_more)
     }
 }
 
@@ -304,8 +330,10 @@ pub fn begin_backup(node: &Arc<Node>) -> Result<mpsc::Receiver<BackupObject>, St
 fn back_up(node: &Node, client: &Arc<ToClient>) -> Result<()> {
     threads::lower_priority();
     let (mut uploader, mut first) = (Uploader::new(client.clone()), None);
-    let (settings, mut taken_ms) =
-        (Settings { delay_ms: 1000, index_bytes: u64::MAX, is_backup: true }, platform::monotonic_ms());
+    let (settings, mut taken_ms) = (
+        Settings { delay_ms: 1000, index_bytes: u64::MAX, is_backup: true, keep_ms: None, reading: 0 },
+        platform::monotonic_ms(),
+    );
     while !client.0.is_closed() {
         let uploaded = uploader.progress.uploaded_objects;
         let has_more = uploader.step(&node.store, &|| role(node), settings)?;

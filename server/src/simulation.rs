@@ -2,6 +2,7 @@
 //! systemd.
 
 use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::future::poll_fn;
 use std::path::Path;
@@ -10,10 +11,12 @@ use std::task::Poll;
 
 use holdfast_archive::objects::Objects;
 use holdfast_archive::upload::{Settings, Uploader};
+use holdfast_ids::NodeId;
 use holdfast_storage::platform::simulation::world;
 use holdfast_storage::store::Store;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 
+use crate::archive_state::Report;
 use crate::config::{Invocation, SharedConfig};
 use crate::node::{BusParts, Node};
 use crate::users::Users;
@@ -29,6 +32,10 @@ const HANG_CHECK_MS: u64 = 10;
 thread_local! {
     /// The storage to which the nodes of this thread's simulation upload, from their next start on.
     pub static ARCHIVE: RefCell<Option<Arc<dyn Objects>>> = const { RefCell::new(None) };
+    /// What each node's INFO would give as `archive_state`, and whether it is repairing.
+    pub static ARCHIVE_STATES: RefCell<BTreeMap<NodeId, (&'static str, bool)>> = RefCell::default();
+    /// The nodes that are to do what `holdfast archive repair` asks for.
+    pub static REPAIRS: RefCell<BTreeSet<NodeId>> = RefCell::default();
 }
 
 /// Runs a node in cluster mode on the current simulated host until it is asked to stop. `arguments` are those
@@ -101,11 +108,24 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
 
 /// What the archive's thread does, with short times and small sizes, so that much happens.
 async fn archive(node: Arc<Node>, objects: Arc<dyn Objects>) {
-    let (mut uploader, settings) =
-        (Uploader::new(objects), Settings { delay_ms: 300, index_bytes: 8 << 20, is_backup: false });
+    let (mut uploader, mut report) =
+        (Uploader::new(objects), Report { has_begun: true, ..Report::default() });
+    let settings =
+        Settings { delay_ms: 300, index_bytes: 8 << 20, is_backup: false, keep_ms: None, reading: 1 };
+    let mut config = (**node.config.snapshot()).clone();
+    (config.archive, config.archive_delay) = ("simulated".to_owned(), 1);
     loop {
         node.store.set_needed_by_archive(Some(uploader.progress.archived.unwrap_or_default()), u64::MAX);
-        match uploader.step(&node.store, &|| archiving::role(&node), settings) {
+        let (id, role) = (node.store.node_id(), || archiving::role(&node));
+        if REPAIRS.with_borrow_mut(|asked| asked.remove(&id)) {
+            uploader.repair();
+        }
+        report.note_role(role().leads, node.is_replica());
+        let stepped = uploader.step_and_check(&node.store, &role, settings);
+        report.note_step(Some(&uploader), stepped.as_ref().err());
+        let said = (report.health(&node.store, &config).name(), report.verdict.is_repairing);
+        ARCHIVE_STATES.with_borrow_mut(|states| states.insert(id, said));
+        match stepped {
             Ok(has_more) => platform::sleep_ms(if has_more { 1 } else { archiving::PERIOD_MS }).await,
             Err(_) => platform::sleep_ms(settings.delay_ms).await,
         }

@@ -25,6 +25,8 @@ mod roll_back;
 mod checkpoint_source;
 /// When checkpoints are made, and what of the log is released afterwards.
 mod checkpoints;
+/// Erases deleted values from the disk.
+mod erase;
 /// Finds and repairs damage.
 mod repair;
 /// Full copies of a master's data.

@@ -4,6 +4,9 @@
 /// `archive-key-file`.
 #[path = "archive/encryption.rs"]
 mod encryption;
+/// Second writers, damage, and deleted values.
+#[path = "archive/distrust.rs"]
+mod distrust;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

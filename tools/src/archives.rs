@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_archive::ArchiveError;
-use holdfast_archive::catalog::{self, Catalog};
+use holdfast_archive::catalog::{self, Catalog, Occurrence};
+use holdfast_archive::names::StretchId;
 use holdfast_archive::objects::Objects;
 use holdfast_archive::stretch::Stretch;
 use holdfast_ids::{ClusterId, ShardId};
@@ -42,6 +43,9 @@ pub struct ArchiveOptions {
     /// Do without this shard, or this stretch of its log (SHARD/STRETCH)
     #[arg(long, value_name = "SHARD", value_parser = parse_shard, help_heading = "Archive")]
     pub without: Vec<String>,
+    /// If a clock went back, so that a time came twice: `last` if it had been ahead, `first` if it was right
+    #[arg(long, value_name = "first|last", value_parser = parse_occurrence, help_heading = "Archive")]
+    pub occurrence: Option<Occurrence>,
     /// The keys of an encrypted archive.
     #[command(flatten)]
     pub keys: KeyOption,
@@ -78,6 +82,24 @@ impl KeyOption {
             opened => Ok(opened?),
         }
     }
+}
+
+fn parse_occurrence(text: &str) -> Result<Occurrence, &'static str> {
+    match text {
+        "first" => Ok(Occurrence::First),
+        "last" => Ok(Occurrence::Last),
+        _ => Err("give first or last"),
+    }
+}
+
+/// What the operator can do about a shard with these timelines.
+pub fn fork_advice(heads: &[StretchId]) -> String {
+    let without: Vec<String> =
+        heads.iter().map(|head| format!("--without {}/{}", head.shard, head.number)).collect();
+    format!(
+        "A node on a copy of a directory has written to the archive, or an older directory was put back. If the right master runs, `holdfast archive repair` chooses its timeline for good. Otherwise leave the wrong one out: {}",
+        without.join(" or ")
+    )
 }
 
 fn parse_shard(text: &str) -> Result<String, &'static str> {
@@ -122,7 +144,7 @@ pub fn bring_up_to_date(masters: &mut [NodeClient], url: &str) -> Vec<String> {
         );
         loop {
             let now = Position::ask(master, "POSITION")?;
-            if now.number("published_ms") >= asked.number("now_ms") {
+            if now.number("published_ms") >= asked.number("now_ms") && now.number("mending") == 0 {
                 return Ok(());
             }
             // An error may be from before the storage came back.
@@ -203,6 +225,7 @@ impl ArchiveOptions {
         let mut catalogs =
             clusters.into_iter().map(read).collect::<Result<Vec<_>, _>>().with_context(|| url.clone())?;
         catalogs.retain(|catalog| !catalog.stretches.is_empty());
+        catalogs.iter_mut().for_each(|catalog| catalog.occurrence = self.occurrence);
         ensure!(
             !catalogs.is_empty(),
             "{url} has no archive and no backup{}",
@@ -221,6 +244,10 @@ impl Archive {
         let running = self.running;
         self.prefer(|catalog| Some(catalog.cluster) == running);
         ensure!(self.catalogs.len() == 1, "{}", self.several());
+        if let Some(heads) = self.catalogs[0].fork() {
+            let (shard, advice) = (short(heads[0].shard), fork_advice(&heads));
+            bail!("the shard {shard} has more than one timeline. {advice}\n\n{}", self.contents());
+        }
         Ok(self.catalogs.remove(0))
     }
 
@@ -259,20 +286,27 @@ pub fn short(shard: ShardId) -> String {
 fn contents(catalog: &Catalog) -> String {
     let mut lines = vec![format!("cluster {}", catalog.cluster)];
     let describe = |stretch: &Stretch| {
-        let span = |(first_ms, last_ms): (u64, u64)| match stretch.complete {
-            Some(_) => format!("every moment from {} to {}", utc(first_ms), utc(last_ms)),
-            None => format!("images of {}, for a backup if a mark follows", utc(first_ms)),
+        let span = |(first_ms, last_ms): (u64, u64)| match stretch.id.is_backup {
+            false => format!("every moment from {} to {}", utc(first_ms), utc(last_ms)),
+            true => format!("images of {}, for a backup if a mark follows", utc(first_ms)),
         };
-        let moments = match stretch.spans() {
-            spans if spans.is_empty() => {
+        let moments = match stretch.whole_spans(&*catalog.objects) {
+            Err(error) => error.to_string(),
+            Ok(spans) if spans.is_empty() => {
                 "no moment: its images are not complete, or objects are missing".to_owned()
             }
-            spans => spans.into_iter().map(span).collect::<Vec<_>>().join(", then objects are MISSING, "),
+            Ok(spans) => spans.into_iter().map(span).collect::<Vec<_>>().join(", then objects are MISSING, "),
         };
         let lost =
             if stretch.has_lost_records() { "; it also has writes that a failover has lost" } else { "" };
+        let heads = catalog.heads(stretch.id.shard);
+        let fork = match heads.len() > 1 && heads.iter().any(|head| head.id == stretch.id) {
+            true => "; ONE OF SEVERAL TIMELINES",
+            false if stretch.is_overruled => "; a timeline that was not chosen",
+            false => "",
+        };
         format!(
-            "{moments}{lost}; LSN {} to {}, {}, stretch {}",
+            "{moments}{lost}{fork}; LSN {} to {}, {}, stretch {}",
             stretch.first(),
             stretch.end(),
             human_bytes(stretch.bytes),
@@ -280,7 +314,8 @@ fn contents(catalog: &Catalog) -> String {
         )
     };
     for (shard, gone_ms) in catalog.shards() {
-        let mut rows: Vec<String> = catalog.of_shard(shard).map(describe).collect();
+        let own = catalog.stretches.iter().filter(|stretch| stretch.id.shard == shard);
+        let mut rows: Vec<String> = own.map(describe).collect();
         if rows.is_empty() {
             rows.push(
                 "NOTHING: do its nodes have this `archive`, and is a folder the same one on all machines?"

@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use holdfast_archive::contents::Mark;
+use holdfast_archive::contents::{self, Mark, ShardBytes};
 use holdfast_archive::names::{self, Object};
 use holdfast_archive::objects::Objects;
-use holdfast_ids::Lsn;
+use holdfast_ids::{ClusterId, Lsn};
 use holdfast_server::time::utc;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::archives::{DEFAULT_NODE, KeyOption, Position};
 use crate::login::Login;
-use crate::mark::{connect_to_masters, present_moment, store};
+use crate::mark::{MarkArguments, connect_to_masters, prepare, present_moment, store};
 use crate::nodes::NodeClient;
 use crate::print::{counted, human_bytes, print_line};
 
@@ -53,18 +53,43 @@ struct Backup {
 /// # Errors
 /// When a master or the storage fails. What was written until then is never taken for a backup.
 pub fn backup(arguments: &BackupArguments) -> Result<()> {
-    let (began, url) = (Instant::now(), &arguments.url);
+    let url = &arguments.url;
     let mut masters = connect_to_masters(&arguments.node, &arguments.login)?;
     let first = Position::ask(&mut masters[0], "POSITION")?;
     let cluster = first.text("cluster").parse()?;
     let objects = arguments.keys.open(url, true, Some(&first))?;
-    let is_free = objects.list(&names::complete_folder(cluster), "")?.is_empty();
-    ensure!(
-        is_free,
-        "{url} is this cluster's archive: `holdfast mark NAME` keeps a moment there. For a backup give another path"
-    );
-    let mut senders =
-        masters.iter().map(|master| master.connect_again(&arguments.login)).collect::<Result<Vec<_>>>()?;
+    let name = |mark: &Mark| format!("backup-{}", utc(mark.at_ms).replace(['-', ':'], ""));
+    let name = make(masters, &arguments.login, objects, cluster, &name, None)?;
+    print_line(format!("To bring it back: holdfast restore --archive {url} --until {name} --into HOST:PORT"));
+    Ok(())
+}
+
+/// `holdfast mark --keep`: a backup with the mark's name, in the archive.
+///
+/// # Errors
+/// As [`backup`], and when the cluster has no archive or the name is taken.
+pub fn kept_mark(arguments: &MarkArguments) -> Result<()> {
+    let (masters, first, objects) = prepare(arguments)?;
+    let (cluster, days) = (first.text("cluster").parse()?, arguments.keep.filter(|days| *days > 0));
+    let name = make(masters, &arguments.login, objects, cluster, &|_| arguments.name.clone(), days)?;
+    let kept = days.map_or("for ever".to_owned(), |days| format!("for {}", counted(days.into(), "day")));
+    print_line(format!(
+        "It is kept {kept}. To bring keys back: holdfast restore --until {name} --into HOST:PORT"
+    ));
+    Ok(())
+}
+
+/// Stores a backup, and returns its name.
+fn make(
+    mut masters: Vec<NodeClient>,
+    login: &Login,
+    objects: Arc<dyn Objects>,
+    cluster: ClusterId,
+    name: &dyn Fn(&Mark) -> String,
+    keep_days: Option<u16>,
+) -> Result<String> {
+    let began = Instant::now();
+    let mut senders = masters.iter().map(|master| master.connect_again(login)).collect::<Result<Vec<_>>>()?;
     let bar = ProgressBar::no_length()
         .with_style(ProgressStyle::with_template("{spinner} {bytes} stored, {bytes_per_sec}")?);
     let backup = Backup {
@@ -82,36 +107,39 @@ pub fn backup(arguments: &BackupArguments) -> Result<()> {
         }
         // New connections, because `timeout` may have closed the others.
         let mut marked = || {
-            masters =
-                masters.iter().map(|master| master.connect_again(&arguments.login)).collect::<Result<_>>()?;
+            masters = masters.iter().map(|master| master.connect_again(login)).collect::<Result<_>>()?;
             present_moment(&mut masters).map(|(mark, _)| backup.mark.get_or_init(|| (mark, Instant::now())))
         };
         let marked = (!backup.has_failed.load(SeqCst))
             .then(&mut marked)
             .transpose()
             .inspect_err(|_| backup.has_failed.store(true, SeqCst));
-        threads
-            .into_iter()
-            .try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))?;
-        marked?.context("a master has failed")
+        let join = |thread: std::thread::ScopedJoinHandle<'_, _>| {
+            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        };
+        let stretches = threads.into_iter().map(join).collect::<Result<Vec<Option<_>>>>()?;
+        let (mark, _) = marked?.context("a master has failed")?;
+        let keep_until_ms = keep_days.map(|days| mark.at_ms + u64::from(days) * 86_400_000);
+        let kept = contents::Backup { stretches: stretches.into_iter().flatten().collect(), keep_until_ms };
+        anyhow::Ok(Mark { backup: Some(kept), ..mark.clone() })
     });
     backup.bar.finish_and_clear();
-    let (mark, _) = done.context("there is no backup; run this again")?;
-    let name = format!("backup-{}", utc(mark.at_ms).replace(['-', ':'], ""));
-    store(&backup.objects, cluster, &name, mark)?;
+    let mark = done.context("there is no backup; run this again")?;
+    let name = name(&mark);
+    store(&backup.objects, cluster, &name, &mark)?;
     let (shards, bytes, seconds) = (
         counted(mark.shards.len() as u64, "shard"),
         human_bytes(backup.bar.position()),
         began.elapsed().as_secs_f64(),
     );
     print_line(format!("{shards} as of {}: {bytes} in {seconds:.1} s", utc(mark.at_ms)));
-    print_line(format!("To bring it back: holdfast restore --archive {url} --until {name} --into HOST:PORT"));
-    Ok(())
+    Ok(name)
 }
 
 impl Backup {
-    /// Stores one master's objects until they reach the mark, or another master has failed.
-    fn receive(&self, master: &mut NodeClient) -> Result<()> {
+    /// Stores one master's objects until they reach the mark, or another master has failed. Returns its shard,
+    /// and the number of its stretch.
+    fn receive(&self, master: &mut NodeClient) -> Result<Option<(ShardBytes, u64)>> {
         master.set_answer_timeout(PATIENCE)?;
         let (mut shard, mut end) = (None, Lsn::ZERO);
         while !self.has_failed.load(SeqCst) {
@@ -119,7 +147,7 @@ impl Backup {
                 let place = mark
                     .shards
                     .iter()
-                    .find(|(id, ..)| Some(*id) == shard)
+                    .find(|(id, ..)| shard.is_some_and(|(own, _)| own == *id))
                     .context("a master has changed its shard")?;
                 if end.0 >= place.1 {
                     break;
@@ -137,12 +165,12 @@ impl Backup {
             match object {
                 Object::Log(log) => end = end.max(log.end),
                 Object::Index(index) => {
-                    (shard, end) = (Some(stretch.shard.0), end.max(index.end));
+                    (shard, end) = (Some((stretch.shard.0, stretch.number)), end.max(index.end));
                     self.imaged.fetch_add(1, SeqCst);
                 }
                 Object::Images(..) | Object::Complete => {}
             }
         }
-        Ok(())
+        Ok(shard)
     }
 }

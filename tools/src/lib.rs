@@ -29,6 +29,8 @@ pub mod restore;
 pub mod mark;
 /// `holdfast backup`: one backup of a running cluster.
 pub mod backup;
+/// `holdfast archive`: has the masters check and mend their archive.
+pub mod archive_repair;
 /// `holdfast feed`: every change as a line of JSON.
 pub mod feed;
 /// `holdfast cluster`: moves slots between masters, and recovers a cluster that has lost a majority for good.
@@ -68,6 +70,8 @@ enum Verb {
     Backup(backup::BackupArguments),
     /// Give the present moment a name in the archive, exactly over all shards
     Mark(mark::MarkArguments),
+    /// Have the masters read their whole archive, and mend what is wrong there
+    Archive(archive_repair::ArchiveArguments),
     /// Print every change in the archive as a line of JSON, and wait for more
     Feed(feed::FeedArguments),
     /// Find out what was changed, when and by whom: reads the archive or a node's log, without changing it
@@ -111,6 +115,8 @@ pub fn main() -> ExitCode {
         Verb::Import(arguments) => import::import(&arguments),
         Verb::Restore(arguments) => restore::restore(&arguments),
         Verb::Backup(arguments) => backup::backup(&arguments),
+        Verb::Archive(arguments) => archive_repair::archive(&arguments),
+        Verb::Mark(arguments) if arguments.keep.is_some() => backup::kept_mark(&arguments),
         Verb::Mark(arguments) => mark::mark(&arguments),
         Verb::Feed(arguments) => feed::feed(&arguments, &mut std::io::stdout().lock()),
         Verb::Cluster(arguments) => {

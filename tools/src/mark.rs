@@ -28,7 +28,11 @@ const TRIES: usize = 3;
 #[derive(Args)]
 pub struct MarkArguments {
     /// The name for `holdfast restore --until NAME`: a letter, then letters, digits, `-`, `_` and `.`
-    name: String,
+    pub(crate) name: String,
+    /// Keep it for so many days, also beyond `archive-keep`; 0: for ever. It gets a copy of all data, as a
+    /// backup does
+    #[arg(long, value_name = "DAYS")]
+    pub(crate) keep: Option<u16>,
     /// Any node of the cluster
     #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_NODE)]
     node: String,
@@ -38,7 +42,7 @@ pub struct MarkArguments {
     #[command(flatten)]
     keys: KeyOption,
     #[command(flatten)]
-    login: Login,
+    pub(crate) login: Login,
 }
 
 /// Connects to all masters with slots.
@@ -48,11 +52,10 @@ pub(crate) fn connect_to_masters(node: &str, login: &Login) -> Result<Vec<NodeCl
     all.iter().map(|(host, port)| NodeClient::connect(host, *port, login)).collect()
 }
 
-/// Makes the mark, and returns when it can be restored.
-///
-/// # Errors
-/// When a master does not answer or has no archive, or the name is taken. There is no mark then.
-pub fn mark(arguments: &MarkArguments) -> Result<()> {
+/// The masters, the answer of the first, and their archive, in which the mark's name is free.
+pub(crate) fn prepare(
+    arguments: &MarkArguments,
+) -> Result<(Vec<NodeClient>, Position, std::sync::Arc<dyn Objects>)> {
     let name = &arguments.name;
     ensure!(
         is_mark_name(name),
@@ -70,6 +73,16 @@ pub fn mark(arguments: &MarkArguments) -> Result<()> {
         arguments.keys.open(arguments.archive.as_deref().unwrap_or(own_url), false, Some(&first))?;
     let is_free = objects.get(&format!("{}/{name}", marks_folder(cluster)), None)?.is_none();
     ensure!(is_free, "there is a mark {name} already, and it stays: choose another name");
+    Ok((masters, first, objects))
+}
+
+/// Makes the mark, and returns when it can be restored.
+///
+/// # Errors
+/// When a master does not answer or has no archive, or the name is taken. There is no mark then.
+pub fn mark(arguments: &MarkArguments) -> Result<()> {
+    let (name, (mut masters, first, objects)) = (&arguments.name, prepare(arguments)?);
+    let (own_url, cluster) = (first.text("url"), first.text("cluster").parse()?);
     let (mark, waited) = present_moment(&mut masters)?;
     if let Some(trouble) = bring_up_to_date(&mut masters, own_url).first() {
         bail!("there is no mark, because the archive does not have the present moment: {trouble}");
@@ -138,7 +151,10 @@ pub(crate) fn present_moment(masters: &mut [NodeClient]) -> Result<(Mark, Durati
                 ))
             };
             let at_ms = positions.iter().map(|position| position.number("now_ms")).max().unwrap_or_default();
-            return Ok((Mark { at_ms, shards: positions.iter().map(place).collect::<Result<_>>()? }, waited));
+            return Ok((
+                Mark { at_ms, shards: positions.iter().map(place).collect::<Result<_>>()?, backup: None },
+                waited,
+            ));
         }
     }
     bail!(

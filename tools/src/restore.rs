@@ -9,6 +9,8 @@ mod reading;
 mod into_cluster;
 /// Puts keys into a new data directory.
 mod into_directory;
+/// What `--verify` checks besides the moment.
+mod every_object;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -123,6 +125,10 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
         (None, Some(directory)) => into_directory::restore(&reading, directory, arguments.raise_tokens)?,
         (None, None) => {
             verify(&reading, chosen.catalog)?;
+            match arguments.until {
+                Some(_) => print_line("Other moments were left out: without --until all are checked"),
+                None => every_object::verify(chosen.catalog)?,
+            }
             if arguments.until.is_none() && chosen.catalog.is_continuous() {
                 check_age(&reading, chosen.catalog)?;
             }
@@ -174,6 +180,9 @@ fn verify(reading: &Reading, catalog: &Catalog) -> Result<()> {
             grouped(compared)
         ),
     };
-    print_line(format!("{} restored, and every checksum is right; {images}", counted(keys, "key")));
+    print_line(format!(
+        "{} restored, and every checksum of this moment is right; {images}",
+        counted(keys, "key")
+    ));
     Ok(())
 }

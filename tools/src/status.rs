@@ -141,6 +141,9 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     text.extend(memory(&cluster.nodes).map(|memory| format!("memory   {memory}\n")));
     text.extend(disk(&cluster.nodes).map(|disk| format!("disk     {disk}\n")));
     text.extend(summary::archive(&cluster.nodes).map(|archive| format!("archive  {archive}\n")));
+    for (node, figures) in figures(&cluster.nodes).filter(|(_, figures)| !figures.set_aside.is_empty()) {
+        text += &format!("aside    {}  {}: may hold deleted values\n", node.address, figures.set_aside);
+    }
     let certificates = figures(&cluster.nodes).filter_map(|(_, figures)| figures.certificate_ends_at);
     text.extend(
         certificates.min().map(|end| format!("tls      certificates last until {}\n", safety::date(end))),

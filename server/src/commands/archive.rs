@@ -15,13 +15,19 @@ use crate::commands::context::{CommandResult, Next, NodeContext, encoded};
 use crate::node::Node;
 use crate::platform;
 
-/// HF.ARCHIVE POSITION | UPLOAD | BACKUP | TOKENS given
+/// HF.ARCHIVE POSITION | UPLOAD | REPAIR | BACKUP | TOKENS given
 pub fn archive(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     match context.call.arguments[1..] {
         [word] if is(word, "POSITION") => position(context),
         [word] if is(word, "UPLOAD") => {
             position(context);
             context.node.archive.is_asked.store(true, Relaxed);
+        }
+        [word] if is(word, "REPAIR") => {
+            let spec = CommandId::HfArchive.spec();
+            AuditedCommand::new(spec, context.call.arguments, &context.session.info).log_done();
+            context.node.archive.repairs.fetch_add(1, Relaxed);
+            position(context);
         }
         [word] if is(word, "BACKUP") => return backup(context),
         [word, given] if is(word, "TOKENS") => raise_tokens(context, integer(given)?)?,
@@ -37,6 +43,8 @@ fn position(context: &mut NodeContext<'_, '_, '_>) {
     let (end, now_ms) = (log.end().lsn, platform::wall_clock_ms());
     let (role, config) = (archiving::role(node), node.config.snapshot());
     let report = node.archive.report(&config);
+    let health = report.health(&node.store, &config);
+    let is_repairing = report.verdict.is_repairing || report.repair < node.archive.repairs.load(Relaxed);
     let fields = [
         ("url", config.archive.clone()),
         ("key_file", config.archive_key_file.clone()),
@@ -50,6 +58,12 @@ fn position(context: &mut NodeContext<'_, '_, '_>) {
         ("end_epoch", epoch_before(&log.epoch_history(), end).0.to_string()),
         ("archived_lsn", report.progress.archived.unwrap_or_default().0.to_string()),
         ("published_ms", report.progress.published_ms.to_string()),
+        ("state", health.name().to_owned()),
+        ("trouble", report.trouble(health)),
+        ("mending", u8::from(report.verdict.is_mending).to_string()),
+        ("repairing", u8::from(is_repairing).to_string()),
+        ("repaired", report.verdict.repaired.join("\n")),
+        ("restorable_from_ms", report.progress.restorable_from_ms.unwrap_or_default().to_string()),
         ("error", report.error),
     ];
     context.call.reply.map(fields.len());

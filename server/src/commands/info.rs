@@ -314,12 +314,18 @@ fn archive(node: &Node, text: &mut String) {
     let (lacks_from, backlog_max) = node.store.kept_for_archive();
     let backlog = lacks_from
         .map_or(0, |from| log.positions().written_lsn().0.saturating_sub(from.max(log.first_lsn()).0));
+    let health = report.health(&node.store, &config);
     fields!(text,
-        "archive_state": report.health(&node.store, &config).name(),
+        "archive_state": health.name(),
         "archive_url": config.archive,
         "archive_behind_s": report.behind_ms() / 1000,
         "archive_restorable_from_ms": report.progress.stretch.and(report.progress.restorable_from_ms).unwrap_or(0),
-        "archive_last_error": report.error,
+        "archive_last_error": report.trouble(health),
+        "archive_checked_ms": report.verdict.checked_ms,
+        "archive_lost_until_ms": report.verdict.lost_until_ms.unwrap_or(0),
+        "archive_delay_s": config.archive_delay,
+        "archive_keep_days": config.archive_keep,
+        "archive_backlog_setting": config.archive_backlog,
         "archive_backlog_bytes": backlog,
         "archive_backlog_max_bytes": backlog_max,
         "archive_log_bytes": report.progress.log_bytes,
@@ -348,6 +354,7 @@ fn log(node: &Node, text: &mut String) {
         "log_fsyncs": stats.fsyncs,
         "log_last_fsync_us": stats.last_fsync_us,
         "log_checkpoint_lsn": node.store.checkpoint_stats().covered_lsn,
+        "set_aside_folders": node.store.set_aside_folders().map_or_else(|error| error.to_string(), |folders| folders.join(" ")),
         "log_set_aside": node.store.set_aside_count().map_or_else(|error| error.to_string(), |count| count.to_string()),
     );
 }

@@ -122,6 +122,15 @@ impl MemoryShare {
     }
 }
 
+impl std::fmt::Display for MemoryShare {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Bytes(bytes) => write!(f, "{bytes}"),
+            Self::Percent(percent) => write!(f, "{percent}%"),
+        }
+    }
+}
+
 impl Value for MemoryShare {
     fn read(text: &str) -> Option<Self> {
         match text.strip_suffix('%') {

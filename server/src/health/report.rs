@@ -106,6 +106,8 @@ pub struct Figures {
     pub command_p99_us: u64,
     /// How long its last fsync took, microseconds.
     pub last_fsync_us: u64,
+    /// The folders in which it has set data aside; empty for none.
+    pub set_aside: String,
     /// Its archive.
     pub archive: Archive,
 }
@@ -115,14 +117,22 @@ pub struct Figures {
 pub struct Archive {
     /// Its URL; empty for none.
     pub url: String,
-    /// `off`, `ok`, `behind` or `gap`.
+    /// `off`, `ok`, or one of the troubles that docs/backup.md lists.
     pub state: String,
     /// For so many seconds acknowledged writes may be missing in it.
     pub behind_s: u64,
     /// From this time on every moment of the node's shard can be restored, ms since 1970. Only a master says
     /// it.
     pub restorable_from_ms: Option<u64>,
-    /// Why the last upload has failed.
+    /// Moments before this time are lost that `archive-keep` promises, ms since 1970.
+    pub lost_until_ms: Option<u64>,
+    /// Its `archive-delay`, seconds.
+    pub delay_s: u64,
+    /// Its `archive-keep`, days.
+    pub keep_days: u64,
+    /// Its `archive-backlog`, as it is set.
+    pub backlog_setting: String,
+    /// What is wrong, if the state is not `ok`.
     pub error: String,
     /// Bytes of log that the node keeps for it.
     pub backlog_bytes: u64,

@@ -69,6 +69,8 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
             certificate(node, now_s),
             secret(node),
             archive(node, nodes),
+            archive_loss(node),
+            archive_settings(node, nodes),
         ];
         found.into_iter().flatten().map(|(what, remedy)| Problem {
             node: Some(node.address.clone()),
@@ -224,13 +226,65 @@ fn archive(node: &Node, nodes: &[Node]) -> Found {
         "gap" => format!(
             "the present moment cannot be restored, until the archive has the images of all slots{why}"
         ),
+        "starting" => "it has not looked at the archive yet".to_owned(),
+        "damaged" => format!("the present moment may not be restorable from the archive{why}"),
+        "forked" => {
+            format!("the archive has two timelines of its shard, so a restore asks which is meant{why}")
+        }
+        "unshared" => {
+            format!("the archive that it sees is not whole, so nothing can be restored from it{why}")
+        }
         _ => return None,
     };
-    let remedy = match own.error.is_empty() {
-        true => "nothing, if it catches up; else look at the storage and the way to it",
-        false => "make the storage answer; nothing is lost while the backlog has room (docs/backup.md)",
+    let repair = format!("holdfast archive repair --node {}", node.address);
+    let remedy = match own.state.as_str() {
+        "damaged" => format!("nothing, if the master mends it in a moment; else {repair}"),
+        "forked" => format!(
+            "stop any node that runs on a copy of a directory; if this one has the right data: {repair}"
+        ),
+        "unshared" => {
+            "mount the same folder on all machines, or give all nodes the same S3 endpoint".to_owned()
+        }
+        _ if own.error.is_empty() => {
+            "nothing, if it catches up; else look at the storage and the way to it".to_owned()
+        }
+        _ => {
+            "make the storage answer; nothing is lost while the backlog has room (docs/backup.md)".to_owned()
+        }
     };
-    Some((what, remedy.to_owned()))
+    Some((what, remedy))
+}
+
+fn archive_loss(node: &Node) -> Found {
+    let until = utc(node.figures.as_ref()?.archive.lost_until_ms?);
+    Some((
+        format!(
+            "objects of the archive were deleted or changed: moments of its shard before {until} are lost"
+        ),
+        format!(
+            "find out by whom, and put them back if you can; then holdfast archive repair --node {}",
+            node.address
+        ),
+    ))
+}
+
+/// After a failover the replica's settings count, and the shortest `archive-keep` deletes the marks.
+fn archive_settings(node: &Node, nodes: &[Node]) -> Found {
+    let settings = |node: &Node| {
+        let own = &node.figures.as_ref().filter(|figures| !figures.archive.url.is_empty())?.archive;
+        Some([
+            format!("archive-keep {}", own.keep_days),
+            format!("archive-delay {}", own.delay_s),
+            format!("archive-backlog {}", own.backlog_setting),
+        ])
+    };
+    let (own, all) = (settings(node)?, nodes.iter().filter_map(settings).collect::<Vec<_>>());
+    let usual = all.iter().max_by_key(|one| all.iter().filter(|other| other == one).count())?;
+    let (own, usual) = own.iter().zip(usual).find(|(own, usual)| own != usual)?;
+    Some((
+        format!("it has {own}, others have {usual}"),
+        "give all nodes the same settings of the archive".to_owned(),
+    ))
 }
 
 /// The day of a time, in UTC.

@@ -56,9 +56,14 @@ pub fn archive(nodes: &[Node]) -> Option<String> {
     };
     let behind_s = of_masters().flatten().map(|archive| archive.behind_s).max()?;
     let firsts: Option<Vec<u64>> = of_masters()
-        .map(|archive| archive.filter(|own| own.url == *url && own.state != "gap")?.restorable_from_ms)
+        .map(|archive| {
+            archive
+                .filter(|own| own.url == *url && matches!(own.state.as_str(), "ok" | "behind"))?
+                .restorable_from_ms
+        })
         .collect();
-    Some(match firsts.and_then(|firsts| firsts.into_iter().max()) {
+    let is_shared = nodes.iter().flat_map(|node| &node.figures).all(|own| own.archive.state != "unshared");
+    Some(match firsts.filter(|_| is_shared).and_then(|firsts| firsts.into_iter().max()) {
         Some(first_ms) => {
             format!("{url}  {behind_s} s behind, every moment since {}", crate::time::utc(first_ms))
         }

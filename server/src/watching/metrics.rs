@@ -88,9 +88,9 @@ fn states(all: &mut Families, node: &Node, fields: &Fields) {
     }
     let archive = figures.archive;
     if !archive.url.is_empty() {
-        all.gauge("holdfast_archive_state", "Whether the archive has all acknowledged writes").one_of(
+        all.gauge("holdfast_archive_state", "Whether the present moment can be restored").one_of(
             "state",
-            &["ok", "behind", "gap"],
+            &["ok", "starting", "behind", "gap", "damaged", "forked", "unshared"],
             &archive.state,
         );
         all.gauge("holdfast_archive_behind_seconds", "Age of the oldest write that the archive may lack")
@@ -99,6 +99,16 @@ fn states(all: &mut Families, node: &Node, fields: &Fields) {
             .set(&[], archive.backlog_bytes);
         all.gauge("holdfast_archive_backlog_max_bytes", "Above this the archive gets a gap")
             .set(&[], archive.backlog_max_bytes);
+        all.gauge(
+            "holdfast_archive_keep_seconds",
+            "Age back to which every moment is to be kept; 0: for ever",
+        )
+        .set(&[], archive.keep_days * 86_400);
+        all.gauge(
+            "holdfast_archive_lost_until_timestamp_seconds",
+            "Earlier moments were lost to damage; 0: none",
+        )
+        .set(&[], archive.lost_until_ms.unwrap_or(0) / 1000);
         if let Some(from_ms) = archive.restorable_from_ms {
             all.gauge(
                 "holdfast_archive_restorable_from_timestamp_seconds",

@@ -10,6 +10,16 @@ use crate::error::Result;
 use crate::names::{self, StretchId};
 use crate::objects::Objects;
 use crate::stretch::{self, Stretch};
+use crate::timeline::heads;
+
+/// Which place is meant when a time came twice in a shard's log, because a clock went back.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Occurrence {
+    /// The first one: the clock was right until it went back.
+    First,
+    /// The last one: the clock had been ahead.
+    Last,
+}
 
 /// The listing of one cluster.
 pub struct Catalog {
@@ -21,6 +31,8 @@ pub struct Catalog {
     pub stretches: Vec<Stretch>,
     /// The names of its marks.
     pub marks: Vec<String>,
+    /// What the operator means by a time that came twice. Without it such a time is refused.
+    pub occurrence: Option<Occurrence>,
     /// Beginnings of `shard` or `shard/stretch` that the operator wants to do without.
     without: Vec<String>,
 }
@@ -41,19 +53,50 @@ impl Catalog {
     /// # Errors
     /// When the storage does not answer, or an object `complete` is damaged.
     pub fn read(objects: Arc<dyn Objects>, cluster: ClusterId, without: &[String]) -> Result<Self> {
-        let mut catalog =
-            Self { objects, cluster, stretches: Vec::new(), marks: Vec::new(), without: without.to_vec() };
+        let mut catalog = Self {
+            objects,
+            cluster,
+            stretches: Vec::new(),
+            marks: Vec::new(),
+            occurrence: None,
+            without: without.to_vec(),
+        };
         // These first: the listing then has all that they say.
-        let mut completes = catalog.completes()?;
+        let completes = catalog.completes()?;
         let listed = catalog.objects.list(&cluster.to_string(), "")?;
         let mut stretches = stretch::of_listing(&listed);
         stretches.retain(|stretch| catalog.is_wanted(stretch.id));
-        stretches.iter_mut().for_each(|stretch| stretch.complete = completes.remove(&stretch.id));
+        stretch::describe(&mut stretches, completes);
         let marks = format!("{}/", names::marks_folder(cluster));
         catalog.marks =
             listed.iter().filter_map(|object| Some(object.name.strip_prefix(&marks)?.to_owned())).collect();
         catalog.stretches = stretches;
+        catalog.find_overruled();
+        // What an older stretch says of garbled objects may have been mended since.
+        let heads = catalog.shards().into_keys().flat_map(|shard| catalog.heads(shard));
+        let garbled: Vec<String> =
+            heads.flat_map(|head| &head.complete).flat_map(|said| &said.garbled).cloned().collect();
+        catalog.stretches.iter_mut().for_each(|stretch| stretch.forget_named(&garbled));
         Ok(catalog)
+    }
+
+    fn find_overruled(&mut self) {
+        for at in 0..self.stretches.len() {
+            let (older, rest) = self.stretches.split_at_mut(at);
+            rest[0].is_overruled =
+                !rest[0].id.is_backup && older.iter().any(|older| older.succeeds(&rest[0]));
+        }
+    }
+
+    /// The stretches in which this shard's history ends. There is one, unless it has forked.
+    pub fn heads(&self, shard: ShardId) -> Vec<&Stretch> {
+        heads(self.stretches.iter().filter(|stretch| stretch.id.shard == shard && !stretch.id.is_backup))
+    }
+
+    /// The heads of a shard that has forked, if one has.
+    pub fn fork(&self) -> Option<Vec<StretchId>> {
+        let forked = self.shards().into_keys().map(|shard| self.heads(shard)).find(|heads| heads.len() > 1);
+        forked.map(|heads| heads.iter().map(|head| head.id).collect())
     }
 
     /// Adds the log that was uploaded since, also that of new shards. It lists no new indexes.
@@ -61,14 +104,12 @@ impl Catalog {
     /// # Errors
     /// As [`Self::read`].
     pub fn list_new_log(&mut self) -> Result<()> {
-        for (id, complete) in self.completes()? {
-            let at = self.stretches.partition_point(|stretch| stretch.id < id);
-            if self.stretches.get(at).is_none_or(|stretch| stretch.id != id) {
-                self.stretches.insert(at, Stretch { id, ..Stretch::default() });
-            }
-            self.stretches[at].complete = Some(complete);
-            self.stretches[at].list_new_log(&*self.objects)?;
+        let completes = self.completes()?;
+        stretch::describe(&mut self.stretches, completes);
+        for stretch in self.stretches.iter_mut().filter(|stretch| stretch.complete.is_some()) {
+            stretch.list_new_log(&*self.objects)?;
         }
+        self.find_overruled();
         Ok(())
     }
 
@@ -96,9 +137,16 @@ impl Catalog {
         self.stretches.iter().any(|stretch| stretch.complete.is_some())
     }
 
-    /// The stretches of this shard, from old to new.
+    /// The stretches of this shard's history, from old to new. Backups count only if there is nothing else.
     pub fn of_shard(&self, shard: ShardId) -> impl DoubleEndedIterator<Item = &Stretch> + Clone {
-        self.stretches.iter().filter(move |stretch| stretch.id.shard == shard)
+        self.history().filter(move |stretch| stretch.id.shard == shard)
+    }
+
+    fn history(&self) -> impl DoubleEndedIterator<Item = &Stretch> + Clone {
+        let is_continuous = self.is_continuous();
+        self.stretches
+            .iter()
+            .filter(move |stretch| !(stretch.is_overruled || is_continuous && stretch.id.is_backup))
     }
 
     /// All shards that are in the archive or should be, each with the time since which it has had no slots.
@@ -106,12 +154,10 @@ impl Catalog {
     pub fn shards(&self) -> BTreeMap<ShardId, Option<u64>> {
         // A shard whose master has not said anything yet counts as one with slots.
         let is_described = |shard| self.of_shard(shard).any(|stretch| stretch.complete.is_some());
-        let found = self
-            .stretches
-            .iter()
-            .map(|stretch| (stretch.id.shard, is_described(stretch.id.shard).then_some(0)));
+        let found =
+            self.history().map(|stretch| (stretch.id.shard, is_described(stretch.id.shard).then_some(0)));
         let mut completes: Vec<&Complete> =
-            self.stretches.iter().filter_map(|stretch| stretch.complete.as_ref()).collect();
+            self.history().filter_map(|stretch| stretch.complete.as_ref()).collect();
         completes.sort_by_key(|complete| complete.at_ms);
         let said = completes
             .into_iter()

@@ -5,6 +5,7 @@
 //! index, complete, mark  version u8 = 1 | MessagePack [the object's name, fields in the order below] | crc32 u32 of all before
 //! ```
 
+use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
@@ -16,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Result, damaged};
-use crate::names::{LogName, Object, StretchId};
+use crate::names::{LogName, Object, PASSES_PER_MS, StretchId};
 use crate::objects::Objects;
 
 const VERSION: u8 = 1;
@@ -44,9 +45,24 @@ pub struct ImageObject {
     pub numbers: (u64, u64, u64),
     /// Its size.
     pub bytes: u64,
+    /// The CRC-32 of its bytes.
+    pub crc: u32,
 }
 
 impl ImageObject {
+    /// Checks all its bytes.
+    pub(crate) fn check(&self, name: &str, bytes: &[u8]) -> Result<()> {
+        match (bytes.len() as u64, crc32fast::hash(bytes)) == (self.bytes, self.crc) {
+            true => Ok(()),
+            false => Err(damaged(name, "its size or its CRC is not what its index says")),
+        }
+    }
+
+    /// When the pass began that has made it, ms since 1970.
+    pub(crate) fn made_ms(&self) -> u64 {
+        self.numbers.1 / PASSES_PER_MS
+    }
+
     /// Its whole name.
     pub fn name(&self, stretch: &StretchId) -> String {
         let (from, pass, number) = self.numbers;
@@ -89,6 +105,44 @@ pub struct Complete {
     pub at_ms: u64,
     /// All shards of the cluster that were seen with slots, each with the time since which it has had none.
     pub shards: Vec<(ShardBytes, Option<u64>)>,
+    /// Who writes to the stretch.
+    pub claim: Claim,
+    /// The stretches of its shard that this one follows, as they were then. See `timeline.rs`.
+    pub succeeds: Vec<Tip>,
+    /// Its writer has lost another stretch to a second writer, and that one's moments are not its own from
+    /// this time on, ms since 1970.
+    pub displaced_ms: Option<u64>,
+    /// The first moment that it has ever had, ms since 1970.
+    pub first_ms: Option<u64>,
+    /// The writer's `archive-keep`, ms; `None`: it deletes nothing.
+    pub keep_ms: Option<u64>,
+    /// The shard's moments before this time were deleted for their age, or the operator has accepted their
+    /// loss, ms since 1970.
+    pub given_up_ms: u64,
+    /// The names of the shard's objects that were found garbled. They count as missing.
+    pub garbled: BTreeSet<String>,
+}
+
+/// A writer's claim to a stretch. A writer that finds a greater one than its own stops writing there.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
+pub struct Claim {
+    /// The epoch in which it leads; 0 without a cluster, where no one hands out epochs.
+    pub epoch: u64,
+    /// One more than that of the claim before.
+    pub turn: u64,
+    /// A random number of the writer.
+    pub writer: u64,
+}
+
+/// How far a stretch had come at some time.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Tip {
+    /// The stretch's number.
+    pub number: u64,
+    /// The end of its log.
+    pub lsn: u64,
+    /// The turn of its claim.
+    pub turn: u64,
 }
 
 /// One moment, exactly over all shards.
@@ -98,6 +152,17 @@ pub struct Mark {
     pub at_ms: u64,
     /// Each shard with slots, the LSN at which its log ended, and the epoch of the record before that.
     pub shards: Vec<(ShardBytes, u64, u64)>,
+    /// Set if it has stretches of its own.
+    pub backup: Option<Backup>,
+}
+
+/// What makes a mark a backup.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Backup {
+    /// The number of each shard's stretch.
+    pub stretches: Vec<(ShardBytes, u64)>,
+    /// An archive at the same path deletes it after this time, ms since 1970; `None`: never.
+    pub keep_until_ms: Option<u64>,
 }
 
 /// The bytes of an index, a mark or a [`Complete`] that will have this name.
@@ -196,17 +261,28 @@ impl LogPiece {
         if (header.shard, header.first_lsn, bytes.len() as u64) != (stretch.shard, name.first, length) {
             return Err(wrong("its shard, its first LSN or its length is not what its name says".into()));
         }
-        let (piece, mut at) = (Self { first: name.first, bytes }, name.first);
+        let (piece, mut at, mut newest_ms) = (Self { first: name.first, bytes }, name.first, 0);
         while at < name.end {
             let record =
                 decode_record(piece.from(at), at).map_err(|fault| wrong(format!("LSN {at}: {fault}")))?;
             let is_open = record.end() == name.end && record.header.flags & MORE_FOLLOWS != 0;
-            if record.header.epoch != name.epoch || record.header.wall_clock_ms > name.newest_ms || is_open {
+            if record.header.epoch != name.epoch || is_open {
                 return Err(wrong(format!("the record at LSN {at} is not what the name says")));
             }
-            at = record.end();
+            (at, newest_ms) = (record.end(), newest_ms.max(record.header.wall_clock_ms));
+        }
+        if newest_ms != name.newest_ms {
+            return Err(wrong("the time of its latest record is not what its name says".into()));
         }
         Ok(piece)
+    }
+
+    /// Reads and unpacks a piece that must exist.
+    ///
+    /// # Errors
+    /// As [`Self::decode`], and when the storage does not give it.
+    pub fn read(objects: &dyn Objects, stretch: &StretchId, name: &LogName) -> Result<Self> {
+        Self::decode(stretch, name, &objects.read(&stretch.name(Object::Log(*name)), None)?)
     }
 
     /// The bytes of the log from this LSN on, which must be within the piece.
@@ -243,11 +319,23 @@ mod tests {
             raw_bytes: 9,
             parts: vec![ImagePart { object: 0, offset: 10, bytes: 11 }],
         };
-        let objects = vec![ImageObject { numbers: (1, 2, 3), bytes: 400 }];
+        let objects = vec![ImageObject { numbers: (1, 2, 3), bytes: 400, crc: 5 }];
         let index = Index { objects, rows: vec![row], owned: vec![(0, 99)], began_ms: 12 };
-        let complete =
-            Complete { lsn: 1, epoch: 2, at_ms: 3, shards: vec![([4; 20], None), ([5; 20], Some(6))] };
-        let mark = Mark { at_ms: 1, shards: vec![([2; 20], 3, 4)] };
+        let complete = Complete {
+            lsn: 1,
+            epoch: 2,
+            at_ms: 3,
+            shards: vec![([4; 20], None), ([5; 20], Some(6))],
+            claim: Claim { epoch: 7, turn: 8, writer: 9 },
+            succeeds: vec![Tip { number: 10, lsn: 11, turn: 12 }],
+            displaced_ms: Some(13),
+            first_ms: Some(14),
+            keep_ms: Some(15),
+            given_up_ms: 16,
+            garbled: ["g".to_owned()].into(),
+        };
+        let backup = Backup { stretches: vec![([2; 20], 5)], keep_until_ms: Some(6) };
+        let mark = Mark { at_ms: 1, shards: vec![([2; 20], 3, 4)], backup: Some(backup) };
         let written = [
             ("index", encode("i", &index)),
             ("complete", encode("c", &complete)),

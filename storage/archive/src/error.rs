@@ -25,6 +25,14 @@ pub enum ArchiveError {
 /// The result of work on an archive.
 pub type Result<T, E = ArchiveError> = std::result::Result<T, E>;
 
+/// `None` in place of damage. Other errors stay: they say nothing about the object.
+pub(crate) fn if_sound<T>(read: Result<T>) -> Result<Option<T>> {
+    match read {
+        Err(ArchiveError::Damaged { .. }) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
 pub(crate) fn damaged(object: &str, what: impl ToString) -> ArchiveError {
     ArchiveError::Damaged { object: object.to_owned(), what: what.to_string() }
 }

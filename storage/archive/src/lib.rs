@@ -16,10 +16,16 @@ pub mod names;
 pub mod contents;
 /// One unbroken stretch of a shard's log, with its indexes.
 pub mod stretch;
-/// Uploads one shard.
-pub mod upload;
+/// Which stretches of a shard follow each other, and which have forked.
+pub mod timeline;
 /// Deletes what no moment needs any more.
 pub mod prune;
+/// Reads objects again, and finds which moments are whole.
+pub mod soundness;
+/// A master's check of its shard's archive.
+pub mod check;
+/// Uploads one shard, and mends what a check has found.
+pub mod upload;
 /// What an archive has of one cluster.
 pub mod catalog;
 /// Reads the records of a stretch.
@@ -28,6 +34,8 @@ pub mod records;
 pub mod plan;
 /// Makes the slots of a moment.
 pub mod restore;
+/// Checks all that an archive promises, without a node.
+pub mod verify;
 
 #[cfg(test)]
 mod tests;

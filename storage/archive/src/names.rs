@@ -2,14 +2,15 @@
 //! the order of the log.
 //!
 //! ```text
-//! <cluster>/complete/<shard>-<stretch>                            the only object that is ever overwritten
+//! <cluster>/complete/<shard>-<stretch>                            the only object whose contents change
 //! <cluster>/marks/<name>
 //! <cluster>/<shard>/<stretch>/log/<epoch>-<first>-<end>-<ms>.lz4  records of one epoch; ms: the latest of their times
 //! <cluster>/<shard>/<stretch>/images/<from>-<pass>-<number>.img   slot images, made for an index
 //! <cluster>/<shard>/<stretch>/index/<end>-<from>-<epoch>-<ms>     where each slot's image is
 //!
 //! cluster  the cluster's id; of a node without a cluster, the id of its shard
-//! stretch  when it began, ms since 1970, or one more than the stretch before
+//! stretch  when it began, ms since 1970, or one more than the stretch before; of a backup with `backup-` before it
+//! pass     when the making of that index began, ms since 1970, and six random digits
 //! from     the images lack only records from this LSN on
 //! end      they have no record beyond this LSN; epoch is that of the record before it
 //! ```
@@ -25,7 +26,14 @@ pub struct StretchId {
     pub shard: ShardId,
     /// A later stretch has a higher one.
     pub number: u64,
+    /// It belongs to a backup: no master continues it, and `archive-keep` does not apply to it.
+    pub is_backup: bool,
 }
+
+/// What the name of a backup's stretch begins with.
+const BACKUP: &str = "backup-";
+/// The number of a pass is its time in ms times this, plus a random number below this.
+pub(crate) const PASSES_PER_MS: u64 = 1_000_000;
 
 /// The name of a piece of log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -60,7 +68,7 @@ pub enum Object {
     Log(LogName),
     /// An index.
     Index(IndexName),
-    /// Images: `from` of the index for which they were made, a random number of that pass, and a counter.
+    /// Images: `from` of the index for which they were made, the number of that pass, and a counter.
     Images(Lsn, u64, u64),
     /// How far the stretch is complete.
     Complete,
@@ -73,7 +81,8 @@ fn numbers<const N: usize>(text: &str) -> Option<[u64; N]> {
 impl StretchId {
     /// The folder of its log, images and indexes.
     pub fn folder(&self) -> String {
-        format!("{}/{}/{:013}", self.cluster, self.shard, self.number)
+        let kind = if self.is_backup { BACKUP } else { "" };
+        format!("{}/{}/{kind}{:013}", self.cluster, self.shard, self.number)
     }
 
     /// The whole name of one of its objects.
@@ -126,7 +135,8 @@ pub fn parse(name: &str) -> Option<(StretchId, Object)> {
     let id = StretchId {
         cluster: cluster.parse().ok()?,
         shard: shard.parse().ok()?,
-        number: number.parse().ok()?,
+        number: number.trim_start_matches(BACKUP).parse().ok()?,
+        is_backup: number.starts_with(BACKUP),
     };
     (id.name(object) == name).then_some((id, object))
 }
@@ -154,7 +164,8 @@ mod tests {
 
     #[test]
     fn names_are_those_of_the_samples_and_are_read_again() {
-        let id = StretchId { cluster: ClusterId([1; 20]), shard: ShardId([2; 20]), number: 3 };
+        let id =
+            StretchId { cluster: ClusterId([1; 20]), shard: ShardId([2; 20]), number: 3, is_backup: false };
         let objects = [
             Object::Log(LogName { epoch: Epoch(4), first: Lsn(5), end: Lsn(6), newest_ms: 7 }),
             Object::Index(IndexName { end: Lsn(9), from: Lsn(8), epoch: Epoch(4), at_ms: 7 }),
@@ -169,5 +180,8 @@ mod tests {
             assert_eq!(parse(&id.name(object)), Some((id, object)));
             assert_eq!(parse(&format!("{}#1", id.name(object))), None);
         }
+        let backup = StretchId { is_backup: true, ..id };
+        assert!(backup.folder().ends_with("/backup-0000000000003"));
+        assert_eq!(parse(&backup.name(objects[0])), Some((backup, objects[0])));
     }
 }

@@ -6,12 +6,13 @@ use holdfast_storage::log::{MORE_FOLLOWS, RecordKind, RecordView};
 use holdfast_storage::mutation::{Mutation, decode_body};
 use holdfast_storage::writers::WriterNumber;
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Occurrence};
 use crate::contents::{Index, Mark};
-use crate::error::{ArchiveError, Result};
-use crate::names::{IndexName, StretchId};
+use crate::error::{ArchiveError, Result, damaged};
+use crate::names::{IndexName, Object, StretchId};
 use crate::records::Records;
-use crate::stretch::{CLOCKS_DIFFER_MS_MAX, Piece, Stretch};
+use crate::stretch::{CLOCKS_DIFFER_MS_MAX, DISORDER_MS_MAX, Piece, Stretch};
+use crate::timeline::heads;
 
 /// The shards of one FLUSHALL are flushed within this time.
 pub const FLUSH_LASTS_MS_MAX: u64 = 60_000;
@@ -38,11 +39,14 @@ pub enum PlanError {
     /// The archive does not have this moment of a shard that had slots then.
     #[error("the archive does not have this moment of the shard {0}")]
     Lacks(ShardId),
-    /// Two nodes have uploaded different logs of one shard at the same time.
+    /// The shard's history has forked into these stretches.
+    #[error("the shard {} has more than one timeline", .0[0].shard)]
+    Forked(Vec<StretchId>),
+    /// A clock went back, so the time came at both these places of the shard's log.
     #[error(
-        "two nodes have uploaded different logs of one shard, perhaps one from a copy of the other's directory"
+        "a clock of the shard {0} went back, so this time came twice in its log: at LSN {1} and at LSN {2}"
     )]
-    TwoLogs(StretchId, StretchId),
+    TimeCameTwice(ShardId, Lsn, Lsn),
     /// No shard was flushed then.
     #[error("no FLUSHALL or FLUSHDB follows within a minute")]
     NoFlush,
@@ -83,19 +87,15 @@ pub fn plan(catalog: &Catalog, moment: &Moment) -> Result<Vec<Cut>, PlanError> {
             for &(shard, lsn, epoch) in
                 mark.shards.iter().filter(|(shard, ..)| !catalog.is_left_out(&ShardId(*shard).to_string()))
             {
-                cuts.push(at_mark(catalog, ShardId(shard), Lsn(lsn), Epoch(epoch), mark.at_ms)?);
+                cuts.push(at_mark(catalog, ShardId(shard), Lsn(lsn), Epoch(epoch), mark)?);
             }
             return Ok(cuts);
         }
         Moment::Time(at_ms) | Moment::BeforeFlush(at_ms) => Some(at_ms),
         Moment::Newest => None,
     };
-    if !catalog
-        .stretches
-        .iter()
-        .filter_map(Stretch::first_ms)
-        .any(|first_ms| at_ms.is_none_or(|at_ms| first_ms <= at_ms))
-    {
+    let mut firsts = shards.keys().flat_map(|shard| catalog.of_shard(*shard)).filter_map(Stretch::first_ms);
+    if at_ms.is_some_and(|at_ms| !firsts.any(|first_ms| first_ms <= at_ms)) {
         return Err(PlanError::TooEarly);
     }
     let living = shards.iter().filter(|(_, gone_ms)| gone_ms.is_none());
@@ -140,38 +140,81 @@ pub fn plan(catalog: &Catalog, moment: &Moment) -> Result<Vec<Cut>, PlanError> {
 
 /// The stretch that has this time of the shard, or its newest state.
 fn stretch_at(catalog: &Catalog, shard: ShardId, at_ms: Option<u64>) -> Result<Option<&Stretch>, PlanError> {
-    let has_it = |stretch: &&Stretch| {
-        // Before its first record a shard was empty.
-        let has_begun =
-            |at_ms| stretch.indexes.iter().any(|index| index.at_ms <= at_ms || index.end == Lsn::ZERO);
-        !stretch.indexes.is_empty()
-            && at_ms.is_none_or(|at_ms| has_begun(at_ms) && at_ms <= stretch.last_ms())
+    // Before its first record a shard was empty.
+    let has_index = |stretch: &Stretch, at_ms| {
+        stretch.indexes.iter().any(|index| index.at_ms <= at_ms || index.end == Lsn::ZERO)
     };
-    let mut found = catalog.of_shard(shard).filter(has_it).rev();
-    let Some(newest) = found.next() else { return Ok(None) };
-    match found.find(|older| older.last_ms() > newest.id.number.saturating_add(CLOCKS_DIFFER_MS_MAX)) {
-        Some(older) => Err(PlanError::TwoLogs(older.id, newest.id)),
-        None => Ok(Some(newest)),
+    let has_begun = |stretch: &&Stretch| {
+        let said_ms =
+            stretch.complete.iter().flat_map(|said| [said.displaced_ms, said.first_ms]).flatten().min();
+        at_ms.is_none_or(|at_ms| has_index(stretch, at_ms) || said_ms.is_some_and(|said_ms| said_ms <= at_ms))
+    };
+    let Some(head) = only(heads(catalog.of_shard(shard).filter(has_begun)))? else { return Ok(None) };
+    match at_ms {
+        Some(at_ms) => Ok((has_index(head, at_ms) && at_ms <= head.last_ms()).then_some(head)),
+        None if head.complete.is_none() => Err(PlanError::Archive(damaged(
+            &head.id.name(Object::Complete),
+            "it is missing, so the end of the log is not known. Name a time with --until",
+        ))),
+        // An older stretch would lack writes that the archive knows of.
+        None => Ok((!head.indexes.is_empty()).then_some(head)),
     }
 }
 
-/// Where the first group of records begins that is later than this time.
-fn place_of_time(catalog: &Catalog, stretch: &Stretch, at_ms: u64) -> Result<Lsn> {
-    let from =
-        stretch.indexes.iter().rfind(|index| index.at_ms <= at_ms).map_or(Lsn::ZERO, |index| index.end);
+fn only(heads: Vec<&Stretch>) -> Result<Option<&Stretch>, PlanError> {
+    match heads[..] {
+        [] | [_] => Ok(heads.first().copied()),
+        _ => Err(PlanError::Forked(heads.iter().map(|head| head.id).collect())),
+    }
+}
+
+/// Where the first group of records in this piece begins that is later than this time.
+fn first_later(catalog: &Catalog, stretch: &Stretch, piece: Piece, at_ms: u64) -> Result<Option<Lsn>> {
     // An object's latest record may be in a part that does not count.
-    for piece in stretch.pieces.iter().filter(|piece| piece.end > from && piece.name.newest_ms > at_ms) {
-        let mut records =
-            Records::new(&catalog.objects, stretch.id, &[Piece { first: piece.first.max(from), ..*piece }]);
+    if piece.name.newest_ms > at_ms {
+        let mut records = Records::new(&catalog.objects, stretch.id, &[piece]);
         // All records of a group have the same time.
         while let Some(record) = records.take()? {
             if record.header.wall_clock_ms > at_ms {
-                // A piece that is missing may have had the place.
-                return stretch.between(from, record.lsn).map(|_| record.lsn);
+                return Ok(Some(record.lsn));
             }
         }
     }
-    stretch.between(from, stretch.end()).map(|_| stretch.end())
+    Ok(None)
+}
+
+/// Where the log passes this time.
+fn place_of_time(catalog: &Catalog, stretch: &Stretch, at_ms: u64) -> Result<Lsn, PlanError> {
+    let from = stretch.indexes.first().map_or(Lsn::ZERO, |index| index.end);
+    let pieces = stretch.pieces.iter().filter(|piece| piece.end > from);
+    // The places where the log gets later than the time, and whether it is later now.
+    let (mut places, mut is_later, mut before_ms, mut is_near) = (Vec::new(), false, 0, false);
+    for piece in pieces.map(|piece| Piece { first: piece.first.max(from), ..*piece }) {
+        let newest_ms = piece.name.newest_ms;
+        // Where a clock goes back, a piece ends. The next one may get later again before its own end.
+        if is_later && (std::mem::take(&mut is_near) || newest_ms < before_ms) {
+            let mut records = Records::new(&catalog.objects, stretch.id, &[piece]);
+            let first_ms = records.take()?.map_or(newest_ms, |record| record.header.wall_clock_ms);
+            is_later = first_ms > at_ms || first_ms.saturating_add(DISORDER_MS_MAX) >= before_ms;
+        }
+        if !is_later && let Some(place) = first_later(catalog, stretch, piece, at_ms)? {
+            (is_later, is_near) = (true, true);
+            places.push(place);
+        }
+        before_ms = newest_ms;
+    }
+    places.extend((!is_later).then(|| stretch.end()));
+    let place = match (places[0], places[places.len() - 1], catalog.occurrence) {
+        (first, last, None) if first != last => {
+            return Err(PlanError::TimeCameTwice(stretch.id.shard, first, last));
+        }
+        (_, last, Some(Occurrence::Last)) => last,
+        (first, ..) => first,
+    };
+    // A piece that is missing may have had the place.
+    let known = stretch.indexes.iter().rfind(|index| index.at_ms <= at_ms && index.end <= place);
+    stretch.between(known.map_or(from, |index| index.end), place)?;
+    Ok(place)
 }
 
 /// Whether a client's FLUSHALL or FLUSHDB has made this record.
@@ -200,17 +243,23 @@ fn first_flush(catalog: &Catalog, stretch: &Stretch, from: Lsn, at_ms: u64) -> R
     Ok(None)
 }
 
-fn at_mark(catalog: &Catalog, shard: ShardId, lsn: Lsn, epoch: Epoch, at_ms: u64) -> Result<Cut, PlanError> {
+fn at_mark(catalog: &Catalog, shard: ShardId, lsn: Lsn, epoch: Epoch, mark: &Mark) -> Result<Cut, PlanError> {
     let has_it = |stretch: &&Stretch| {
         let of_index = || stretch.indexes.iter().find(|index| index.end == lsn).map(|index| index.epoch);
         stretch.epoch_before(lsn).or_else(of_index) == Some(epoch)
             && stretch.indexes.iter().any(|index| index.end <= lsn)
     };
-    // A later stretch may have the same LSN in another log.
-    let began_before = catalog.of_shard(shard).filter(has_it).rfind(|stretch| stretch.id.number <= at_ms);
-    let stretch =
-        began_before.or_else(|| catalog.of_shard(shard).find(has_it)).ok_or(PlanError::Lacks(shard))?;
-    Ok(cut_at(catalog, stretch, lsn, at_ms)?)
+    let stretch = match &mark.backup {
+        Some(backup) => catalog.stretches.iter().filter(has_it).find(|Stretch { id, .. }| {
+            id.is_backup && id.shard == shard && backup.stretches.contains(&(shard.0, id.number))
+        }),
+        // A later stretch may have the same LSN in another log.
+        None => {
+            only(heads(catalog.of_shard(shard).filter(has_it).filter(|own| own.id.number <= mark.at_ms)))?
+                .or_else(|| catalog.of_shard(shard).find(has_it))
+        }
+    };
+    Ok(cut_at(catalog, stretch.ok_or(PlanError::Lacks(shard))?, lsn, mark.at_ms)?)
 }
 
 /// The cut at this LSN, from the best index that reaches it.
@@ -221,16 +270,14 @@ pub(crate) fn cut_at(catalog: &Catalog, stretch: &Stretch, lsn: Lsn, at_ms: u64)
         .rposition(|index| index.at_ms.saturating_add(CLOCKS_DIFFER_MS_MAX) <= at_ms)
         .unwrap_or(0);
     let mut failure = None;
-    // If objects are missing, a newer index may not need them, or the one before.
-    for &name in usable[best..].iter().chain(best.checked_sub(1).map(|before| &usable[before])) {
+    // If objects are missing, a newer index may not need them, or an older one.
+    for &name in usable[best..].iter().chain(usable[..best].iter().rev()) {
         match cut_from(catalog, stretch, name, lsn, at_ms) {
             Err(error @ ArchiveError::Damaged { .. }) => failure = failure.or(Some(error)),
             found => return found,
         }
     }
-    Err(failure.unwrap_or_else(|| {
-        crate::error::damaged(&stretch.id.folder(), format!("it has no index before LSN {lsn}"))
-    }))
+    Err(failure.unwrap_or_else(|| damaged(&stretch.id.folder(), format!("it has no index before LSN {lsn}"))))
 }
 
 /// The cut at this LSN, from this index.
@@ -242,8 +289,8 @@ pub(crate) fn cut_from(
     at_ms: u64,
 ) -> Result<Cut> {
     let log = stretch.between(name.from, lsn)?;
-    let index = stretch.read_index(&*catalog.objects, name)?;
-    stretch.check_images(&index)?;
+    let index = stretch.whole_index(&*catalog.objects, name)?;
+    stretch.check_overlaps(&*catalog.objects, name.from, lsn)?;
     let newest_epoch = stretch.pieces.last().map_or(name.epoch, |piece| piece.name.epoch);
     Ok(Cut {
         stretch: stretch.id,

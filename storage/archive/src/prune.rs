@@ -1,127 +1,160 @@
-//! Deletes what no moment within `archive-keep` needs. Indexes go first, so that an interrupted pass leaves
-//! none whose objects are missing.
+//! Deletes what no moment within `archive-keep` needs. Backups stay, unless they were given an end.
 
 use std::collections::BTreeSet;
 
-use holdfast_ids::ShardId;
+use holdfast_ids::{ClusterId, ShardId};
 use holdfast_storage::platform::sabotage::{self, Switch};
 
-use crate::contents::{self, Complete};
-use crate::error::Result;
-use crate::names::{self, Object, StretchId};
+use crate::contents::{self, Complete, Mark};
+use crate::error::{Result, if_sound};
+use crate::names::{self, Object, PASSES_PER_MS, StretchId};
 use crate::objects::Objects;
-use crate::stretch::{self, CLOCKS_DIFFER_MS_MAX, Stretch};
+use crate::stretch::{CLOCKS_DIFFER_MS_MAX, ShardListing, Stretch};
+use crate::timeline::heads;
 
 /// An index uses images of the one before it, and no older ones. When two masters have overlapped, either may
 /// be that one. So the images of this many of the oldest indexes are kept.
 const INDEXES_READ: usize = 3;
 
-/// What a pass has left.
-#[derive(Clone, Copy, Debug)]
+/// What a pass has done.
+#[derive(Clone, Copy, Default, Debug)]
 pub struct Pruned {
     /// Number of objects that it has deleted.
     pub deleted: u64,
-    /// The first moment from which on nothing is missing, ms since 1970.
-    pub restorable_from_ms: Option<u64>,
-    /// Objects that the newest moment needs are missing.
-    pub is_damaged: bool,
+    /// Moments before this time may be gone, ms since 1970.
+    pub horizon_ms: u64,
 }
 
 /// Deletes what is not needed for the last `keep_ms` before `now_ms`: in the shard whose master writes the
-/// stretch `own`, of shards that have left the cluster, and marks. With `None` it only looks.
+/// stretch `own`, of shards that have left the cluster, and marks.
 ///
 /// # Errors
-/// When the storage fails, or an index that decides what stays is damaged.
-pub fn prune(objects: &dyn Objects, own: StretchId, now_ms: u64, keep_ms: Option<u64>) -> Result<Pruned> {
+/// When the storage fails, or the stretch's object `complete` is damaged.
+pub fn prune(objects: &dyn Objects, own: StretchId, now_ms: u64, keep_ms: u64) -> Result<Pruned> {
+    let (mut listing, mut pruned) = (ShardListing::read(objects, own.cluster, own.shard)?, Pruned::default());
+    prune_listed(objects, own, &mut listing.stretches, now_ms, keep_ms, &mut pruned).map(|()| pruned)
+}
+
+/// As [`prune`], with the shard's stretches, from which it takes what it deletes. `pruned` is right after an
+/// error, too.
+pub(crate) fn prune_listed(
+    objects: &dyn Objects,
+    own: StretchId,
+    stretches: &mut Vec<Stretch>,
+    now_ms: u64,
+    keep_ms: u64,
+    pruned: &mut Pruned,
+) -> Result<()> {
+    // This may be a copy that someone has started for a test, with a shorter `archive-keep`.
+    if heads(&*stretches).iter().any(|head| head.id != own) {
+        return Ok(());
+    }
     let listed = objects.list(&names::complete_folder(own.cluster), "")?;
     let own_name = own.name(Object::Complete);
     let complete: Complete = contents::read(objects, &own_name)?;
     // A master whose clock is years ahead would delete everything. The storage has a clock of its own.
     let written_ms =
         listed.iter().find(|object| object.name == own_name).and_then(|object| object.written_ms);
-    let horizon_ms =
-        keep_ms.map_or(0, |keep_ms| now_ms.min(written_ms.unwrap_or(now_ms)).saturating_sub(keep_ms));
-    let mut pruned = Pruned { deleted: 0, restorable_from_ms: None, is_damaged: true };
-    let gone =
-        complete.shards.iter().filter(|(_, since_ms)| since_ms.is_some_and(|since_ms| since_ms < horizon_ms));
-    let is_listed = |shard: &ShardId| listed.iter().any(|object| object.name.contains(&shard.to_string()));
-    let shards: BTreeSet<ShardId> =
-        gone.map(|(shard, _)| ShardId(*shard)).filter(is_listed).chain([own.shard]).collect();
-    for shard in shards {
-        for mut stretch in stretch::of_listing(&objects.list(&format!("{}/{shard}", own.cluster), "")?) {
-            let name = stretch.id.name(Object::Complete);
-            stretch.complete =
-                objects.get(&name, None)?.map(|bytes| contents::decode(&name, &bytes)).transpose()?;
-            let unneeded = match stretch.id == own {
-                true => {
-                    pruned.is_damaged = !has_newest_moment(objects, &stretch)?;
-                    older_objects(objects, &mut stretch, horizon_ms.saturating_sub(CLOCKS_DIFFER_MS_MAX))?
-                }
-                false if stretch.last_ms().max(stretch.id.number) < horizon_ms => all_objects(&stretch),
-                false => Vec::new(),
-            };
-            for object in unneeded {
-                objects.delete(&stretch.id.name(object))?;
-                pruned.deleted += 1;
-            }
-            if stretch.id == own {
-                pruned.restorable_from_ms = stretch.unbroken_since_ms();
-            }
+    let now_ms = now_ms.min(written_ms.unwrap_or(now_ms));
+    pruned.horizon_ms = now_ms.saturating_sub(keep_ms);
+    prune_shard(objects, Some(own), stretches, pruned)?;
+    let is_listed = |shard: ShardId| listed.iter().any(|object| object.name.contains(&shard.to_string()));
+    for &(shard, since_ms) in &complete.shards {
+        let (shard, Some(since_ms)) = (ShardId(shard), since_ms) else { continue };
+        if shard != own.shard && is_listed(shard) {
+            let mut stretches = ShardListing::read(objects, own.cluster, shard)?.stretches;
+            // Until then a master that has seen its slots go may still be uploading.
+            let last = stretches.last().map(|last| last.id).filter(|_| since_ms >= pruned.horizon_ms);
+            prune_shard(objects, last, &mut stretches, pruned)?;
         }
     }
-    for mark in objects.list(&names::marks_folder(own.cluster), "")? {
-        if mark.written_ms.is_some_and(|written_ms| written_ms < horizon_ms) {
-            objects.delete(&mark.name)?;
+    prune_marks(objects, own.cluster, now_ms, pruned)
+}
+
+/// The stretch `living` is never deleted as a whole.
+fn prune_shard(
+    objects: &dyn Objects,
+    living: Option<StretchId>,
+    stretches: &mut Vec<Stretch>,
+    pruned: &mut Pruned,
+) -> Result<()> {
+    let (horizon_ms, mut over) = (pruned.horizon_ms, Vec::new());
+    for stretch in &mut *stretches {
+        let unneeded = if Some(stretch.id) != living && stretch.last_ms().max(stretch.id.number) < horizon_ms
+        {
+            over.push(stretch.id);
+            stretch.objects().chain([Object::Complete]).collect()
+        } else {
+            older_objects(objects, stretch, horizon_ms.saturating_sub(CLOCKS_DIFFER_MS_MAX))?
+        };
+        stretch.forget(unneeded.iter().copied());
+        for object in unneeded {
+            objects.delete(&stretch.id.name(object))?;
             pruned.deleted += 1;
         }
     }
-    Ok(pruned)
+    stretches.retain(|stretch| !over.contains(&stretch.id));
+    Ok(())
 }
 
-fn has_newest_moment(objects: &dyn Objects, stretch: &Stretch) -> Result<bool> {
-    let Some(&name) = stretch.indexes.last() else { return Ok(false) };
-    let checked = stretch.read_index(objects, name).and_then(|index| stretch.check_images(&index));
-    match checked.and_then(|()| stretch.between(name.from, stretch.end())) {
-        Err(crate::ArchiveError::Damaged { .. }) => Ok(false),
-        checked => checked.map(|_| true),
-    }
-}
-
-fn all_objects(stretch: &Stretch) -> Vec<Object> {
-    let indexes = stretch.all_indexes.iter().map(|name| Object::Index(*name));
-    let images = stretch
-        .images
-        .keys()
-        .map(|&(from, pass, number)| Object::Images(holdfast_ids::Lsn(from), pass, number));
-    indexes
-        .chain(images)
-        .chain(stretch.logs.iter().map(|name| Object::Log(*name)))
-        .chain([Object::Complete])
-        .collect()
-}
-
-/// The objects that only moments before `horizon_ms` need. Their indexes are taken out of the stretch.
-fn older_objects(objects: &dyn Objects, stretch: &mut Stretch, horizon_ms: u64) -> Result<Vec<Object>> {
-    let older = stretch.indexes.iter().take_while(|index| index.at_ms <= horizon_ms).count();
-    let Some(first_kept) = older.checked_sub(1) else { return Ok(Vec::new()) };
-    stretch.indexes.drain(..first_kept);
-    let oldest = stretch.indexes[0];
-    let from = stretch.indexes.iter().map(|index| index.from).min().unwrap_or(oldest.from);
-    let mut named = BTreeSet::new();
-    for &name in
-        stretch.indexes.iter().take(INDEXES_READ).filter(|_| !sabotage::is_on(Switch::NeededImagesDeleted))
-    {
-        named.extend(stretch.read_index(objects, name)?.objects.iter().map(|object| object.numbers));
-    }
-    let mut unneeded = all_objects(stretch);
-    unneeded.retain(|object| match *object {
-        Object::Index(name) => name < oldest,
-        Object::Images(made_from, pass, number) => {
-            made_from < from && !named.contains(&(made_from.0, pass, number))
+fn prune_marks(objects: &dyn Objects, cluster: ClusterId, now_ms: u64, pruned: &mut Pruned) -> Result<()> {
+    for listed in objects.list(&names::marks_folder(cluster), "")? {
+        if listed.written_ms.is_some_and(|written_ms| written_ms >= pruned.horizon_ms) {
+            continue;
         }
-        // The piece that ends there stays: a new master compares it with its log.
-        Object::Log(name) => name.end < from,
+        // A mark that cannot be read may be a backup's.
+        let Some(mark) = if_sound(contents::read::<Mark>(objects, &listed.name))? else { continue };
+        let is_over = match &mark.backup {
+            Some(backup) => backup.keep_until_ms.is_some_and(|until_ms| until_ms < now_ms),
+            None => mark.at_ms < pruned.horizon_ms,
+        };
+        if !is_over {
+            continue;
+        }
+        let mut unneeded = Vec::new();
+        for &(shard, number) in mark.backup.iter().flat_map(|backup| &backup.stretches) {
+            let id = StretchId { cluster, shard: ShardId(shard), number, is_backup: true };
+            unneeded.extend(objects.list(&id.folder(), "")?);
+        }
+        // The mark is the last, so that the next pass finds what an interrupted one has left.
+        for object in unneeded.iter().chain([&listed]) {
+            objects.delete(&object.name)?;
+            pruned.deleted += 1;
+        }
+    }
+    Ok(())
+}
+
+/// The objects that only moments before `horizon_ms` need.
+fn older_objects(objects: &dyn Objects, stretch: &Stretch, horizon_ms: u64) -> Result<Vec<Object>> {
+    let older = stretch.indexes.iter().take_while(|index| index.at_ms <= horizon_ms).count();
+    let Some(kept) = older.checked_sub(1).map(|first| &stretch.indexes[first..]) else {
+        return Ok(Vec::new());
+    };
+    let from = kept.iter().map(|index| index.from).min().unwrap_or(kept[0].from);
+    let (mut named, mut read, mut began_ms) = (BTreeSet::new(), 0, None);
+    for &name in kept.iter().filter(|_| !sabotage::is_on(Switch::NeededImagesDeleted)) {
+        if read >= INDEXES_READ && name.from > from {
+            break;
+        }
+        if let Some(index) = if_sound(stretch.read_index(objects, name))? {
+            named.extend(index.objects.iter().map(|object| object.numbers));
+            began_ms.get_or_insert(index.began_ms);
+            read += 1;
+        }
+    }
+    if read == 0 && !sabotage::is_on(Switch::NeededImagesDeleted) {
+        return Ok(Vec::new());
+    }
+    let is_unneeded = |object: &Object| match *object {
+        Object::Index(name) => name < kept[0],
+        // A shard without writes makes all its images from the same LSN.
+        Object::Images(made_from, pass, number) => {
+            (made_from, pass / PASSES_PER_MS) < (from, began_ms.unwrap_or_default())
+                && !named.contains(&(made_from.0, pass, number))
+        }
+        Object::Log(name) => name.end <= from,
         Object::Complete => false,
-    });
-    Ok(unneeded)
+    };
+    Ok(stretch.objects().filter(is_unneeded).collect())
 }

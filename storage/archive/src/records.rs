@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use holdfast_ids::Lsn;
-use holdfast_storage::log::RecordView;
+use holdfast_storage::log::{RecordKind, RecordView};
 
 use crate::contents::LogPiece;
 use crate::error::{Result, damaged};
 use crate::names::{Object, StretchId};
 use crate::objects::Objects;
 use crate::platform::ReadAhead;
+use crate::soundness::TWO_LOGS;
 use crate::stretch::Piece;
 
 /// A reader of some pieces of log.
@@ -24,23 +25,28 @@ impl Records {
     /// A reader of these pieces. Nothing is fetched before the first record is asked for.
     pub fn new(objects: &Arc<dyn Objects>, stretch: StretchId, pieces: &[Piece]) -> Self {
         let mut coming = ReadAhead::default();
-        for &piece in pieces {
+        for (at, &piece) in pieces.iter().enumerate() {
+            let begins_epoch = at > 0 && pieces[at - 1].name.epoch != piece.name.epoch;
             let objects = objects.clone();
             coming.push(piece.name.end.since(piece.name.first), move || {
                 let name = stretch.name(Object::Log(piece.name));
-                let log = LogPiece::decode(&stretch, &piece.name, &objects.read(&name, None)?)?;
+                let log = LogPiece::read(&*objects, &stretch, &piece.name)?;
                 let is_border = |lsn: Lsn| {
                     lsn == piece.name.first
                         || lsn == piece.name.end
                         || log.records().any(|record| record.lsn == lsn)
                 };
-                match is_border(piece.first) && is_border(piece.end) {
-                    true => Ok((piece, log)),
-                    false => Err(damaged(
-                        &name,
-                        "it does not fit its neighbours: two nodes have uploaded different logs",
-                    )),
+                if !is_border(piece.first) || !is_border(piece.end) {
+                    return Err(damaged(&name, TWO_LOGS));
                 }
+                // Otherwise the piece before it has records that a failover has lost.
+                if begins_epoch && log.record(piece.first).header.kind != RecordKind::EpochStart {
+                    return Err(damaged(
+                        &name,
+                        "the object before it, in which its epoch begins, is missing",
+                    ));
+                }
+                Ok((piece, log))
             });
         }
         Self { stretch, coming, open: None }

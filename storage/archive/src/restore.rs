@@ -16,7 +16,7 @@ use holdfast_storage::{MoveNote, is_note};
 
 use crate::catalog::Catalog;
 use crate::contents::{ImagePart, Index};
-use crate::error::{ArchiveError, Result, damaged};
+use crate::error::{ArchiveError, Result, damaged, if_sound};
 use crate::names::{Object, StretchId};
 use crate::objects::Objects;
 use crate::plan::{Cut, cut_from};
@@ -254,7 +254,14 @@ fn load_images(
             .max()
             .unwrap_or(first);
         let (objects, name) = (objects.clone(), object.name(&stretch));
-        coming.push(end - first, move || Ok((objects.read(&name, Some(first..end))?, name, parts)));
+        coming.push(end - first, move || {
+            let bytes = objects.read(&name, Some(first..end))?;
+            // Each chunk has a CRC of its own, but another writer's image of the slot would have a right one.
+            if end - first == object.bytes {
+                object.check(&name, &bytes)?;
+            }
+            Ok((bytes, name, parts))
+        });
     }
     let (mut decoder, mut data, mut name) = (ImageDecoder::new(), Slot::default(), String::new());
     while let Some((bytes, object, parts)) = coming.pop()? {
@@ -309,19 +316,16 @@ pub struct Rehearsal {
 }
 
 impl Rehearsal {
-    /// Checks by the listing that nothing of this stretch is missing. `None` if it has only one index.
+    /// `None` if the stretch has only one index, or has lost something between its last two.
     ///
     /// # Errors
-    /// What is missing or damaged.
+    /// When the storage does not answer, or the newest index is damaged.
     pub fn of(catalog: &Catalog, stretch: &Stretch) -> Result<Option<Self>> {
-        let Some(&oldest) = stretch.indexes.first() else { return Ok(None) };
-        stretch.check_end()?;
-        cut_from(catalog, stretch, oldest, stretch.end(), 0)?;
         let [.., older, newer] = stretch.indexes[..] else { return Ok(None) };
-        let (cut, name) = (
-            cut_from(catalog, stretch, older, newer.end, newer.at_ms)?,
-            stretch.id.name(Object::Index(newer)),
-        );
+        let Some(cut) = if_sound(cut_from(catalog, stretch, older, newer.end, newer.at_ms))? else {
+            return Ok(None);
+        };
+        let name = stretch.id.name(Object::Index(newer));
         Ok(Some(Self { cut, newer: stretch.read_index(&*catalog.objects, newer)?, name }))
     }
 

@@ -3,21 +3,25 @@
 //!
 //! Pieces may overlap, because an old master may still upload while its successor begins. Within an epoch the
 //! same LSN means the same bytes. A newer epoch counts from its start: what an older one has beyond that was
-//! lost in a way that docs/safety.md allows.
+//! lost in a way that docs/safety.md allows. Every other difference begins a new stretch (`timeline.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_ids::{Epoch, Lsn};
+use holdfast_ids::{ClusterId, Epoch, Lsn, ShardId};
 use holdfast_storage::platform::sabotage::{self, Switch};
 
-use crate::contents::{Complete, Index};
-use crate::error::{ArchiveError, Result, damaged};
+use crate::contents::{self, Complete, ImageObject, Index};
+use crate::error::{ArchiveError, Result, damaged, if_sound};
 use crate::names::{self, IndexName, LogName, Object, StretchId};
 use crate::objects::{Listed, Objects};
 
 /// Clocks are assumed to differ by less than this. An index that is this much older than the moment is
 /// kept and preferred, so that a move near the cut is in the log that is read.
 pub const CLOCKS_DIFFER_MS_MAX: u64 = 60_000;
+
+/// A record's time is taken before it gets its place in the log, so times are not quite in order. A greater
+/// step back than this is one of the clock. A piece ends there, so that a reader finds it.
+pub const DISORDER_MS_MAX: u64 = 5000;
 
 /// The part of an object that counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,6 +45,8 @@ pub struct Stretch {
     pub indexes: Vec<IndexName>,
     /// How far it is complete; a backup does not say that.
     pub complete: Option<Complete>,
+    /// It is a fork, and the operator has chosen an older stretch.
+    pub is_overruled: bool,
     /// Bytes of all objects.
     pub bytes: u64,
     /// The names of all objects.
@@ -61,7 +67,89 @@ pub fn of_listing(listed: &[Listed]) -> Vec<Stretch> {
     all.into_values().collect()
 }
 
+/// Gives the stretches their objects `complete`. A stretch of which nothing else is left is added.
+pub(crate) fn describe(stretches: &mut Vec<Stretch>, completes: BTreeMap<StretchId, Complete>) {
+    for (id, complete) in completes {
+        let at = stretches.partition_point(|stretch| stretch.id < id);
+        if stretches.get(at).is_none_or(|stretch| stretch.id != id) {
+            stretches.insert(at, Stretch { id, ..Stretch::default() });
+        }
+        stretches[at].complete = Some(complete);
+    }
+}
+
+/// What a storage has of one shard, but for backups.
+#[derive(Default)]
+pub(crate) struct ShardListing {
+    /// From old to new.
+    pub(crate) stretches: Vec<Stretch>,
+    /// The objects `complete` that are damaged. Their stretches have none.
+    pub(crate) unreadable: Vec<String>,
+    /// Number of listed objects.
+    pub(crate) count: usize,
+}
+
+impl ShardListing {
+    /// Reads only the shard's objects `complete`, which are among these.
+    pub(crate) fn of_completes(objects: &dyn Objects, listed: &[Listed], shard: ShardId) -> Result<Self> {
+        let (mut listing, mut completes) = (Self::default(), BTreeMap::new());
+        for Listed { name, .. } in listed {
+            let Some((id, _)) = names::parse(name).filter(|(id, _)| id.shard == shard) else { continue };
+            match if_sound(contents::read(objects, name))? {
+                Some(complete) => drop(completes.insert(id, complete)),
+                None => listing.unreadable.push(name.clone()),
+            }
+        }
+        describe(&mut listing.stretches, completes);
+        Ok(listing)
+    }
+
+    /// Lists the shard's folder, too.
+    pub(crate) fn read(objects: &dyn Objects, cluster: ClusterId, shard: ShardId) -> Result<Self> {
+        // These first: the listing then has all that they say.
+        let completes = objects.list(&names::complete_folder(cluster), "")?;
+        let Self { stretches: described, unreadable, .. } = Self::of_completes(objects, &completes, shard)?;
+        let listed = objects.list(&format!("{cluster}/{shard}"), "")?;
+        let mut stretches = of_listing(&listed);
+        stretches.retain(|stretch| !stretch.id.is_backup);
+        let completes = described.into_iter().filter_map(|stretch| Some((stretch.id, stretch.complete?)));
+        describe(&mut stretches, completes.collect());
+        Ok(Self { stretches, unreadable, count: listed.len() })
+    }
+}
+
 impl Stretch {
+    /// All its objects. Indexes come first, so that a deletion that is interrupted leaves none whose objects
+    /// are missing.
+    pub(crate) fn objects(&self) -> impl Iterator<Item = Object> {
+        let indexes = self.all_indexes.iter().map(|name| Object::Index(*name));
+        let images = self.images.keys().map(|&(from, pass, number)| Object::Images(Lsn(from), pass, number));
+        indexes.chain(images).chain(self.logs.iter().map(|name| Object::Log(*name)))
+    }
+
+    /// Takes these objects as missing.
+    pub(crate) fn forget(&mut self, unwanted: impl IntoIterator<Item = Object>) {
+        let mut has_changed = false;
+        for object in unwanted {
+            has_changed |= match object {
+                Object::Log(name) => self.logs.remove(&name),
+                Object::Index(name) => self.all_indexes.remove(&name),
+                Object::Images(from, pass, number) => self.images.remove(&(from.0, pass, number)).is_some(),
+                Object::Complete => false,
+            };
+        }
+        if has_changed {
+            self.put_in_order();
+        }
+    }
+
+    /// Takes the objects with these names as missing, as far as they are its own.
+    pub(crate) fn forget_named<'n>(&mut self, names: impl IntoIterator<Item = &'n String>) {
+        let own = self.id;
+        let parsed = names.into_iter().filter_map(|name| names::parse(name));
+        self.forget(parsed.filter(|(id, _)| *id == own).map(|(_, object)| object));
+    }
+
     fn add(&mut self, object: Object, bytes: u64) {
         self.bytes += bytes;
         match object {
@@ -153,6 +241,11 @@ impl Stretch {
     /// The first and the last moment of each part that it can restore, ms since 1970. There is one, unless
     /// pieces are missing.
     pub fn spans(&self) -> Vec<(u64, u64)> {
+        self.spans_from(&mut |_| true)
+    }
+
+    /// As [`Self::spans`], but each begins with an index that `is_whole`.
+    pub(crate) fn spans_from(&self, is_whole: &mut dyn FnMut(IndexName) -> bool) -> Vec<(u64, u64)> {
         let runs = self.pieces.chunk_by(|one, next| one.end == next.first);
         let mut runs: Vec<_> = runs
             .map(|run| (run[0].first, run[run.len() - 1].end, run[run.len() - 1].name.newest_ms))
@@ -161,25 +254,31 @@ impl Stretch {
             runs.push((self.end(), self.end(), 0));
         }
         let span = |(first, end, newest_ms): (Lsn, Lsn, u64)| {
-            let index = self.indexes.iter().find(|index| index.from >= first && index.end <= end)?;
+            let mut within = self.indexes.iter().filter(|index| index.from >= first && index.end <= end);
+            let index = within.find(|index| is_whole(**index))?;
             Some((
                 index.at_ms,
-                if end == self.end() { self.last_ms() } else { newest_ms.saturating_sub(1).max(index.at_ms) },
+                if end == self.end() && self.check_end().is_ok() {
+                    self.last_ms()
+                } else {
+                    newest_ms.saturating_sub(1).max(index.at_ms)
+                },
             ))
         };
         runs.into_iter().filter_map(span).collect()
-    }
-
-    /// The first moment from which on it can restore all, ms since 1970.
-    pub fn unbroken_since_ms(&self) -> Option<u64> {
-        self.spans().pop().filter(|(_, last_ms)| *last_ms == self.last_ms()).map(|(first_ms, _)| first_ms)
     }
 
     /// The last moment of which it has everything, ms since 1970.
     pub fn last_ms(&self) -> u64 {
         let of_log = self.pieces.last().map(|piece| piece.name.newest_ms.saturating_sub(1));
         let said = self.complete.as_ref().map(|complete| complete.at_ms);
-        of_log.max(said).max(self.first_ms()).unwrap_or_default()
+        // The last record may be from a clock that was ahead, and has been corrected since.
+        let is_corrected = self.complete.as_ref().is_some_and(|complete| {
+            Lsn(complete.lsn) >= self.end()
+                && complete.at_ms > 0
+                && of_log > Some(complete.at_ms.saturating_add(CLOCKS_DIFFER_MS_MAX))
+        });
+        of_log.filter(|_| !is_corrected).max(said).max(self.first_ms()).unwrap_or_default()
     }
 
     /// The log from `from` to `end`.
@@ -212,14 +311,11 @@ impl Stretch {
     /// # Errors
     /// When the master has said that it has uploaded more.
     pub fn check_end(&self) -> Result<()> {
-        let newest = self.pieces.last().map_or(Epoch::ZERO, |piece| piece.name.epoch);
-        let said = self.complete.iter().map(|complete| (Lsn(complete.lsn), Epoch(complete.epoch)));
-        match said
-            .filter(|(lsn, epoch)| *lsn > self.end() && *epoch >= newest && !self.indexes.is_empty())
-            .max()
-        {
-            Some((lsn, _)) => Err(self.lacks(self.end(), lsn)),
-            None => Ok(()),
+        let (Some(said), Some(index)) = (&self.complete, self.indexes.last()) else { return Ok(()) };
+        let newest = self.pieces.last().map_or(index.epoch, |piece| piece.name.epoch.max(index.epoch));
+        match (Epoch(said.epoch), Lsn(said.lsn)) > (newest, self.end()) {
+            true => Err(self.lacks(self.end().min(Lsn(said.lsn)), Lsn(said.lsn))),
+            false => Ok(()),
         }
     }
 
@@ -232,15 +328,20 @@ impl Stretch {
         Index::decode(&name, &objects.read(&name, None)?)
     }
 
+    /// Whether the listing has this object, with its size.
+    pub(crate) fn has_images(&self, object: &ImageObject) -> bool {
+        self.images.get(&object.numbers) == Some(&object.bytes)
+    }
+
     /// Checks by the listing that the images of an index are there.
     ///
     /// # Errors
     /// The first object that is missing, or has another size.
     pub fn check_images(&self, index: &Index) -> Result<()> {
-        match index.objects.iter().find(|object| self.images.get(&object.numbers) != Some(&object.bytes)) {
+        match index.objects.iter().find(|object| !self.has_images(object)) {
             Some(object) => Err(damaged(
                 &object.name(&self.id),
-                format!("it is missing, or has not {} bytes", object.bytes),
+                format!("it is missing, was found garbled, or has not {} bytes", object.bytes),
             )),
             None => Ok(()),
         }

@@ -1,5 +1,8 @@
 //! Tests of uploading and restoring, with real stores and a storage in memory.
 
+/// Second writers, damage, clocks, and what is deleted.
+mod distrust;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -31,6 +34,11 @@ const ALWAYS: u64 = 0;
 struct Shard {
     store: Arc<Store>,
     uploader: Uploader,
+    keep_ms: Option<u64>,
+}
+
+fn settings(index_bytes: u64) -> Settings {
+    Settings { delay_ms: 60_000, index_bytes, is_backup: false, keep_ms: None, reading: 1 }
 }
 
 fn storage() -> Arc<dyn Objects> {
@@ -46,7 +54,11 @@ impl Shard {
             ..StoreConfig::default()
         };
         config.log.segment_size = 1 << 20;
-        Self { store: Store::open(path, config).unwrap().0, uploader: Uploader::new(objects.clone()) }
+        Self {
+            store: Store::open(path, config).unwrap().0,
+            uploader: Uploader::new(objects.clone()),
+            keep_ms: None,
+        }
     }
 
     fn change(&self, slot: SlotId, work: impl FnOnce(&mut LockedSlots<'_>)) {
@@ -86,14 +98,24 @@ impl Shard {
             self.uploader.hurry();
             while self
                 .uploader
-                .step(
+                .step_and_check(
                     &self.store,
                     &|| role.clone(),
-                    Settings { delay_ms: 60_000, index_bytes, is_backup: false },
+                    Settings { keep_ms: self.keep_ms, ..settings(index_bytes) },
                 )
                 .unwrap()
             {}
         }
+    }
+
+    fn repair(&mut self) {
+        self.uploader.repair();
+        self.upload(RARELY);
+        let verdict = self.uploader.verdict();
+        assert!(
+            !verdict.is_repairing && verdict.damage.is_none() && verdict.rivals.is_empty(),
+            "{verdict:?}"
+        );
     }
 
     /// Becomes a master that has the log only up to here.
@@ -110,7 +132,8 @@ impl Shard {
 
     /// The present moment, and what it must give.
     fn mark(&self) -> (Moment, Digests) {
-        let mark = Mark { at_ms: u64::MAX, shards: vec![self.place_at(self.store.log().end().lsn)] };
+        let mark =
+            Mark { at_ms: u64::MAX, shards: vec![self.place_at(self.store.log().end().lsn)], backup: None };
         let digests = SlotId::all().map(|slot| (slot, self.store.slot_digest(slot)));
         (Moment::Mark(mark), digests.filter(|(_, digest)| *digest != 0).collect())
     }
@@ -272,6 +295,8 @@ fn an_older_directory_replaces_nothing_even_when_its_log_has_the_same_length() {
     let mut older = Shard::open(&copy, &objects);
     older.set("key", b"six");
     older.upload(RARELY);
+    assert!(matches!(digests(&objects, &Moment::Newest), Err(PlanError::Forked(_))));
+    older.repair();
     assert_eq!(digests(&objects, &Moment::Newest).unwrap(), older.mark().1);
     assert_eq!(digests(&objects, &Moment::Time(at_ms)).unwrap(), expected);
 }
@@ -289,7 +314,7 @@ fn an_older_directory_that_begins_an_epoch_hides_none_of_the_later_moments() {
     shard.upload(RARELY);
     let (today, expected) = shard.mark();
     shard.fail_over(yesterday);
-    shard.upload(RARELY);
+    shard.repair();
     assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.mark().1);
     assert_eq!(digests(&objects, &today).unwrap(), expected);
 }
@@ -378,11 +403,7 @@ fn a_master_uploads_at_once_when_its_last_slots_have_gone() {
     shard.push("list");
     shard.store.log().sync().unwrap();
     let role = || Role { cluster: CLUSTER, leads: true, ..Role::default() };
-    while shard
-        .uploader
-        .step(&shard.store, &role, Settings { delay_ms: 60_000, index_bytes: RARELY, is_backup: false })
-        .unwrap()
-    {}
+    while shard.uploader.step(&shard.store, &role, settings(RARELY)).unwrap() {}
     let catalog = Catalog::read(objects, CLUSTER, &[]).unwrap();
     assert_eq!(catalog.stretches[0].end(), shard.store.log().end().lsn);
     assert!(
@@ -432,7 +453,11 @@ fn a_cut_at_any_two_records_of_a_move_neither_loses_nor_doubles_the_slot() {
     from.upload(RARELY);
     to.upload(RARELY);
     let length = |here: Lsn, there: Lsn| {
-        let mark = Moment::Mark(Mark { at_ms: 0, shards: vec![from.place_at(here), to.place_at(there)] });
+        let mark = Moment::Mark(Mark {
+            at_ms: 0,
+            shards: vec![from.place_at(here), to.place_at(there)],
+            backup: None,
+        });
         match restored(&objects, &mark, &[slot]).unwrap().slots[&slot]
             .keyspace(DatabaseId::ZERO)
             .peek(b"list", 0)
@@ -454,7 +479,7 @@ fn a_cut_at_any_two_records_of_a_move_neither_loses_nor_doubles_the_slot() {
     for &(here, _) in &of_from[1..] {
         assert_eq!(length(here, end(&to)), 0, "what was deleted at the target stays deleted");
     }
-    let alone = Moment::Mark(Mark { at_ms: 0, shards: vec![to.place_at(of_to[2].0)] });
+    let alone = Moment::Mark(Mark { at_ms: 0, shards: vec![to.place_at(of_to[2].0)], backup: None });
     assert_eq!(restored(&objects, &alone, &[slot]).unwrap().on_their_way, [slot]);
 }
 
@@ -494,8 +519,7 @@ fn damage_is_an_error_that_names_the_object_and_never_a_smaller_result() {
 
     // A new master uploads what newer moments need.
     objects.delete(names_in(&objects).iter().find(|name| name.ends_with(".img")).unwrap()).unwrap();
-    assert!(prune(&*objects, shard.uploader.progress.stretch.unwrap(), 0, None).unwrap().is_damaged);
-    shard.uploader.begin_again();
+    shard.uploader = Uploader::new(objects.clone());
     shard.upload(RARELY);
     assert_eq!(digests(&objects, &Moment::Newest).unwrap(), expected);
 }
@@ -514,18 +538,14 @@ fn old_objects_are_deleted_and_every_moment_since_is_kept() {
         next_millisecond();
     }
     let own = shard.uploader.progress.stretch.unwrap();
-    assert_eq!(prune(&*objects, own, u64::MAX, None).unwrap().deleted, 0);
     for (number, (at_ms, _)) in moments.iter().enumerate().skip(2) {
-        let pruned = prune(&*objects, own, at_ms + 61_000, Some(1000)).unwrap();
-        assert!(
-            pruned.deleted > 0 && !pruned.is_damaged && pruned.restorable_from_ms <= Some(*at_ms),
-            "{pruned:?}"
-        );
+        let pruned = prune(&*objects, own, at_ms + 61_000, 1000).unwrap();
+        assert!(pruned.deleted > 0);
         assert!(digests(&objects, &moments[number - 1].1.0).is_err());
         for (_, (mark, expected)) in &moments[number..] {
             assert_eq!(digests(&objects, mark).unwrap(), *expected);
         }
     }
     let is_images = |name: &&String| matches!(names::parse(name), Some((_, Object::Images(..))));
-    assert_eq!((names_in(&objects).iter().filter(is_images).count(), names_in(&objects).len()), (2, 5));
+    assert_eq!((names_in(&objects).iter().filter(is_images).count(), names_in(&objects).len()), (2, 4));
 }

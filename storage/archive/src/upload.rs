@@ -1,6 +1,7 @@
 //! Uploads one shard: its log, and now and then the images of the slots that have changed. Only a master does
 //! it, and only with log that is committed and on its own disk. So the same LSN in the same epoch is always
-//! the same bytes, and two masters that upload at once do no harm.
+//! the same bytes, and an old master's last upload does no harm. Any other second writer is noticed by its
+//! claim, before the next upload.
 
 /// What a step works with, and how it uploads log.
 mod step;
@@ -8,36 +9,46 @@ mod step;
 mod resume;
 /// Uploads the images for one index.
 mod images;
+/// When the archive is checked, and what is done about the findings.
+mod mend;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use holdfast_ids::{ClusterId, Lsn, ShardId};
-use holdfast_storage::platform::clock;
+use holdfast_ids::{Lsn, ShardId};
+use holdfast_storage::platform::{clock, random};
 use holdfast_storage::store::Store;
 
+use crate::check::{Check, Findings};
 use crate::contents::{self, Complete, epoch_before};
 use crate::error::Result;
-use crate::names::{self, Object};
+use crate::names;
 use crate::objects::Objects;
+use crate::stretch::ShardListing;
 use images::Pass;
-use resume::Start;
+use mend::Checks;
+pub use mend::Verdict;
 use step::{Leading, Step};
 pub use step::{Progress, Role, Settings};
 
 /// How often a master says how far the archive is complete, and a replica asks for it.
 const COMPLETE_PERIOD_MS: u64 = 60_000;
-/// Log that is this old gets an index, so that it can be deleted one day.
-const INDEX_AGE_MS_MAX: u64 = 86_400_000;
 
 /// Uploads one node's shard, step by step.
 pub struct Uploader {
     objects: Arc<dyn Objects>,
+    /// Tells its claims from those of any other writer.
+    writer: u64,
     leading: Option<Leading>,
+    /// The stretch that it has had to leave, until it has another one.
+    left: Option<Leading>,
     /// The index that is being made for that stretch.
     pass: Option<Pass>,
     /// When `complete` is written or read next, monotonic clock, ms.
     next_complete_ms: u64,
+    /// When a replica last saw its master's `complete` change, monotonic clock, ms.
+    followed_ms: u64,
+    checks: Checks,
     /// How far the archive is.
     pub progress: Progress,
 }
@@ -45,76 +56,142 @@ pub struct Uploader {
 impl Uploader {
     /// An uploader to this storage.
     pub fn new(objects: Arc<dyn Objects>) -> Self {
-        Self { objects, leading: None, pass: None, next_complete_ms: 0, progress: Progress::default() }
+        Self {
+            objects,
+            writer: random::seed(),
+            leading: None,
+            left: None,
+            pass: None,
+            next_complete_ms: 0,
+            followed_ms: 0,
+            checks: Checks::default(),
+            progress: Progress::default(),
+        }
     }
 
-    /// The next steps upload all that is committed by then, and tell readers of the archive so.
+    /// The next steps upload all that is committed by then, look whether the newest moment is whole, and tell
+    /// readers of the archive so.
     pub fn hurry(&mut self) {
-        self.next_complete_ms = 0;
+        (self.next_complete_ms, self.checks.next_look_ms) = (0, 0);
         self.leading.iter_mut().for_each(|leading| leading.next_round_ms = 0);
     }
 
-    /// The next step lists the archive again, as a new master does, and mends what is missing there.
-    pub fn begin_again(&mut self) {
-        self.leading = None;
+    /// The next check reads all objects. What can be mended is mended, the loss of the rest is accepted, and
+    /// of a fork this log is chosen. [`Verdict::is_repairing`] says when that is over.
+    pub fn repair(&mut self) {
+        self.hurry();
+        self.checks.begin_repair();
+    }
+
+    /// What the checks have found.
+    pub fn verdict(&self) -> &Verdict {
+        &self.checks.verdict
+    }
+
+    /// The check that is due, if one is. There is no other until [`Self::take`] has got its result.
+    pub fn next_check(&mut self, store: &Store, settings: Settings) -> Option<Check> {
+        self.checks.next(&self.objects, store, self.leading.as_ref()?, self.progress.uploaded_bytes, settings)
+    }
+
+    /// Takes the result of a check. The next step acts on it.
+    pub fn take(&mut self, findings: Result<Findings>) {
+        self.checks.take(findings);
+    }
+
+    /// As [`Self::step`], and makes a check that is due on this thread.
+    ///
+    /// # Errors
+    /// As [`Self::step`].
+    pub fn step_and_check(
+        &mut self,
+        store: &Store,
+        role: &dyn Fn() -> Role,
+        settings: Settings,
+    ) -> Result<bool> {
+        let has_more = self.step(store, role, settings)?;
+        let Some(check) = self.next_check(store, settings) else { return Ok(has_more) };
+        self.take(check.run());
+        self.step(store, role, settings).map(|_| true)
     }
 
     /// Does what is due, about one object's worth. Returns whether more is due at once.
     ///
     /// # Errors
     /// When the storage or the node's own disk fails. The next step tries again.
-    pub fn step(&mut self, store: &Store, role: &dyn Fn() -> Role, settings: Settings) -> Result<bool> {
+    pub fn step(&mut self, store: &Store, role_now: &dyn Fn() -> Role, settings: Settings) -> Result<bool> {
         // In this order: a node that ceases to be master begins a new era, and its log changes only then.
         let era = store.log().positions().era();
-        let role = role();
+        let role = role_now();
         let place = (role.cluster, store.shard_id());
-        if self
-            .leading
-            .take_if(|leading| leading.era != era || (leading.id.cluster, leading.id.shard) != place)
-            .is_some()
-        {
+        let is_over = |own: &mut Leading| own.era != era || (own.id.cluster, own.id.shard) != place;
+        if self.leading.take_if(is_over).or(self.left.take_if(is_over)).is_some() {
             (self.progress.stretch, self.next_complete_ms) = (None, 0);
+            self.checks.reset();
         }
         if !role.leads {
             if self.leading.is_none() {
                 self.progress.stretch = None;
-                self.follow(place)?;
+                self.follow(&role, place.1, settings)?;
             }
             return Ok(false);
         }
         let mut step = Step { store, objects: &*self.objects, progress: &mut self.progress, settings };
         let Some(leading) = &mut self.leading else {
-            self.leading = Some(step.begin(role.cluster, era)?);
-            (self.pass, self.next_complete_ms) = (None, 0);
-            return Ok(true);
+            self.leading = resume::begin(&mut step, role_now, era, self.writer, self.left.as_ref())?;
+            if let Some(leading) = &mut self.leading {
+                (self.left, self.pass, self.next_complete_ms) = (None, None, 0);
+                self.checks.reset();
+                self.checks.look_if_due(&step, leading, &role)?;
+            }
+            return Ok(self.leading.is_some());
         };
         if !step.can_continue(leading) {
-            self.leading = None;
+            self.checks.verdict.damage =
+                Some("this master cannot continue its stretch, and looks for another".into());
+            self.left = self.leading.take();
             return Ok(true);
         }
         if leading.shards != role.shards {
             // A master that has given away its last slots may be removed in a moment.
-            (leading.shards, leading.next_round_ms) = (role.shards.clone(), 0);
+            (leading.shards, leading.next_round_ms, self.checks.next_look_ms) = (role.shards.clone(), 0, 0);
         }
-        let has_more = step.upload_log(leading)?;
+        self.checks.act(&mut step, leading, &mut self.pass, &role);
+        let has_more = step.upload_log(leading)? | self.checks.refill(&mut step, leading)?;
         let shards = known_shards(&leading.complete, &role);
-        let is_due = clock::monotonic_ms() >= self.next_complete_ms || shards != leading.complete.shards;
+        if (&shards, settings.keep_ms) != (&leading.complete.shards, leading.complete.keep_ms) {
+            leading.has_news = true;
+        }
+        self.checks.look_if_due(&step, leading, &role)?;
+        let is_due = clock::monotonic_ms() >= self.next_complete_ms || leading.has_news;
         if is_due && leading.round.is_none() && leading.next_round_ms > 0 && !settings.is_backup {
-            step.check_kept(leading, leading.index.as_ref().map(|(name, _)| Object::Index(*name)))?;
             step.publish(leading, shards)?;
             self.next_complete_ms = clock::monotonic_ms() + COMPLETE_PERIOD_MS;
         }
-        Ok(step.upload_images(leading, &mut self.pass, &role)? || has_more)
+        let has_more = step.upload_images(leading, &mut self.pass, &role)? || has_more;
+        self.checks.note_doubt(leading);
+        Ok(has_more || !step.can_continue(leading))
     }
 
-    /// A replica learns how far its master has come, because it keeps the rest for when it takes over.
-    fn follow(&mut self, (cluster, shard): (ClusterId, ShardId)) -> Result<()> {
-        if clock::monotonic_ms() >= self.next_complete_ms {
-            self.next_complete_ms = clock::monotonic_ms() + COMPLETE_PERIOD_MS;
-            let complete = resume::newest_complete(&*self.objects, cluster, shard)?;
-            self.progress.archived = complete.as_ref().map(|complete| Lsn(complete.lsn));
-            self.progress.complete_ms = complete.map_or(0, |complete| complete.at_ms);
+    /// A replica learns how far its master has come, because it keeps the rest for when it takes over. It
+    /// would then write to the storage that it sees, so that must be its master's.
+    fn follow(&mut self, role: &Role, shard: ShardId, settings: Settings) -> Result<()> {
+        let now_ms = clock::monotonic_ms();
+        if now_ms < self.next_complete_ms {
+            return Ok(());
         }
+        let listed = self.objects.list(&names::complete_folder(role.cluster), "")?;
+        let listing = ShardListing::of_completes(&*self.objects, &listed, shard)?;
+        let complete = resume::newest_complete(&listing.stretches);
+        let at_ms = complete.map_or(0, |complete| complete.at_ms);
+        if std::mem::replace(&mut self.progress.complete_ms, at_ms) != at_ms || self.followed_ms == 0 {
+            self.followed_ms = now_ms;
+        }
+        self.progress.archived = complete.map(|complete| Lsn(complete.lsn));
+        let stands_still = now_ms - self.followed_ms > 2 * (COMPLETE_PERIOD_MS + settings.delay_ms);
+        let is_absent = complete.is_none() || stands_still;
+        let absent = Vec::from_iter((is_absent && role.shards.contains(&shard)).then_some(shard));
+        // Its shard may get slots in a moment.
+        self.next_complete_ms = now_ms + self.checks.note_absent(absent, is_absent, COMPLETE_PERIOD_MS);
         Ok(())
     }
 }
@@ -128,48 +205,27 @@ fn known_shards(before: &Complete, role: &Role) -> Vec<(contents::ShardBytes, Op
 }
 
 impl Step<'_> {
-    fn begin(&mut self, cluster: ClusterId, era: u64) -> Result<Leading> {
-        let Start { id, archived, index, weight, restorable_from_ms } =
-            resume::find(self.store, self.objects, cluster, self.settings)?;
-        let complete = resume::newest_complete(self.objects, cluster, id.shard)?.unwrap_or_default();
-        (self.progress.stretch, self.progress.archived) = (Some(id), Some(archived));
-        self.progress.restorable_from_ms = restorable_from_ms;
-        Ok(Leading {
-            id,
-            era,
-            archived,
-            index,
-            weight,
-            round: None,
-            next_round_ms: 0,
-            complete,
-            shards: BTreeSet::new(),
-            newest: None,
-            is_lost: false,
-        })
-    }
-
     fn publish(
         &mut self,
         leading: &mut Leading,
         shards: Vec<(contents::ShardBytes, Option<u64>)>,
     ) -> Result<()> {
-        let epoch = epoch_before(&self.store.log().epoch_history(), leading.archived).0;
-        let complete = Complete { lsn: leading.archived.0, epoch, at_ms: self.progress.complete_ms, shards };
+        self.check_claim(leading)?;
+        let complete = Complete {
+            lsn: leading.archived.0,
+            epoch: epoch_before(&self.store.log().epoch_history(), leading.archived).0,
+            at_ms: self.progress.complete_ms,
+            shards,
+            keep_ms: self.settings.keep_ms,
+            ..leading.complete.clone()
+        };
         let name = leading.id.name(names::Object::Complete);
         if self.can_continue(leading) {
             self.put(&name, contents::encode(&name, &complete))?;
             self.progress.published_ms = complete.at_ms;
-            leading.complete = complete;
+            (leading.complete, leading.has_news) = (complete, false);
         }
         Ok(())
-    }
-
-    fn is_index_due(&self, leading: &Leading) -> bool {
-        let Some((name, index)) = &leading.index else { return true };
-        let is_old = clock::wall_clock_ms().saturating_sub(name.at_ms) > INDEX_AGE_MS_MAX;
-        let is_long = leading.weight >= self.settings.index_bytes && leading.weight >= index.stored_bytes();
-        !self.settings.is_backup && leading.archived > name.end && (is_old || is_long)
     }
 
     /// Goes on with the next index, if one is due. Returns whether more of it can be done at once.
@@ -182,7 +238,9 @@ impl Step<'_> {
         let mut pass = match running.take() {
             Some(pass) => pass,
             // While the log is far behind, an index would make a restore read all that for nothing.
-            None if leading.round.is_none() && self.is_index_due(leading) => Pass::new(leading, role),
+            None if leading.round.is_none() && images::is_due(self, leading) => {
+                Pass::new(self, leading, role)
+            }
             None => return Ok(false),
         };
         let has_more = pass.step(self, leading);

@@ -231,6 +231,11 @@ impl Checkpointer {
         &self.manifest
     }
 
+    /// Size in bytes from which on a file gets no further image.
+    pub(crate) fn file_size(&self) -> u64 {
+        self.settings.file_size
+    }
+
     /// The pace of its passes.
     pub fn pace(&self) -> &Pace {
         &self.pace

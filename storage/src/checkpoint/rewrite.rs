@@ -29,7 +29,11 @@ pub fn choose(usage: &BTreeMap<u64, FileUsage>, file_size: u64) -> Vec<u64> {
 /// When an image is damaged (the error names file, offset and slot) or the new file cannot be made durable.
 /// The old files stay then.
 pub fn run(manifest: &Manifest, file_size: u64) -> Result<u64, ManifestError> {
-    let chosen = choose(&manifest.usage()?, file_size);
+    rewrite(manifest, &choose(&manifest.usage()?, file_size), file_size)
+}
+
+/// As [`run`], for the files with these numbers.
+pub(crate) fn rewrite(manifest: &Manifest, chosen: &[u64], file_size: u64) -> Result<u64, ManifestError> {
     if chosen.is_empty() {
         return Ok(0);
     }

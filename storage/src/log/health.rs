@@ -85,6 +85,17 @@ impl Log {
         !spares.is_empty()
     }
 
+    /// Removes the files that have bytes of released segments.
+    pub(crate) fn remove_recycled(&self) {
+        self.remove_spares();
+        self.remove_prepared();
+    }
+
+    /// The released segments that are kept to be overwritten.
+    pub(crate) fn spares(&self) -> Vec<std::path::PathBuf> {
+        self.writer.lock().spares.clone()
+    }
+
     /// Removes the segment that was prepared as the next one. Returns whether there was one.
     fn remove_prepared(&self) -> bool {
         let mut writer = self.writer.lock();

@@ -63,6 +63,25 @@ impl Log {
         }
     }
 
+    /// Ends the active segment if it has records, so that it can be released. The next one is a new file: an
+    /// overwritten one would keep old bytes behind its end. Writers wait for the disk meanwhile.
+    ///
+    /// # Errors
+    /// When the log takes no writes, or the next segment cannot be made.
+    pub(crate) fn end_segment(&self) -> Result<(), AppendError> {
+        self.remove_recycled();
+        let mut writer = self.writer.lock();
+        if self.is_poisoned() {
+            return Err(self.refusal());
+        }
+        if self.is_closed.load(Ordering::Acquire) || writer.active.end_lsn == writer.active.first_lsn {
+            return Ok(());
+        }
+        let rotated = self.rotate(&mut writer, 0);
+        drop(writer);
+        rotated.map_err(|error| self.handle_io_error("beginning a segment", &error))
+    }
+
     fn rotate_and_wait(
         &self,
         writer: &mut Writer,

@@ -17,6 +17,13 @@ impl Log {
         writer.sealed.iter().filter(|segment| !writer.is_to_be_sealed(segment)).cloned().collect()
     }
 
+    /// Where each segment begins and ends, oldest first. The last one is the active one.
+    pub(crate) fn segment_ranges(&self) -> Vec<(Lsn, Lsn)> {
+        let writer = self.writer.lock();
+        let sealed = writer.sealed.iter().map(|segment| (segment.first_lsn, segment.end_lsn));
+        sealed.chain([(writer.active.first_lsn, writer.active.end_lsn)]).collect()
+    }
+
     /// Whether this file still is a segment of the log, with the same end.
     pub(crate) fn still_has(&self, segment: &SealedSegment) -> bool {
         self.writer.lock().sealed.iter().any(|own| own.is(segment))

@@ -153,7 +153,7 @@ impl Store {
         (needed.from, needed.backlog_bytes.min(held.saturating_add(free).saturating_sub(wanted)))
     }
 
-    fn oldest_to_keep(&self, checkpoint_lsn: Lsn) -> Lsn {
+    pub(super) fn oldest_to_keep(&self, checkpoint_lsn: Lsn) -> Lsn {
         let needed = *self.needed_by_replicas.lock();
         let both = [needed, *self.needed_by_followers.lock()];
         // A replica that lacks this log can copy everything. A node with a full disk can do nothing else.

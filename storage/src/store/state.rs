@@ -255,6 +255,20 @@ impl Store {
         if files::exists(&path)? { Ok(files::list(&path)?.len()) } else { Ok(0) }
     }
 
+    /// The folders in which something is set aside. Deleted values may be there for any time.
+    ///
+    /// # Errors
+    /// When a folder cannot be read.
+    pub fn set_aside_folders(&self) -> std::io::Result<Vec<String>> {
+        let mut folders = Vec::new();
+        for path in [self.log.directory().join(SET_ASIDE), self.directory().set_aside_dir()] {
+            if files::exists(&path)? && !files::list(&path)?.is_empty() {
+                folders.push(path.display().to_string());
+            }
+        }
+        Ok(folders)
+    }
+
     /// Limits the disk space of what truncations, full copies and repairs of segments have set aside.
     pub(super) fn limit_set_aside(&self) {
         let folder = self.log.directory().join(SET_ASIDE);

@@ -25,7 +25,7 @@ pub fn objects(input: &[u8]) {
         if let Ok(pieces) = stretch.between(stretch.first(), stretch.end()) {
             assert!(pieces.is_sorted_by(|one, next| one.end == next.first));
         }
-        stretch.unbroken_since_ms();
+        stretch.spans();
     }
     let (mut sealed, body) = (input.to_vec(), input.len().saturating_sub(4));
     write_crc(&mut sealed, body..body + 4, 0..body);
@@ -51,7 +51,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let row =
         Row { slot: 1, sequence: 2, raw_bytes: 3, parts: vec![ImagePart { object: 0, offset: 4, bytes: 5 }] };
     let index = Index {
-        objects: vec![ImageObject { numbers: (1, 2, 3), bytes: 9 }],
+        objects: vec![ImageObject { numbers: (1, 2, 3), bytes: 9, crc: 0 }],
         rows: vec![row],
         ..Index::default()
     };
@@ -74,7 +74,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         names.map(|object| id.name(object)).join("\n").into_bytes(),
         contents::encode("", &index),
         contents::encode("", &Complete { shards: vec![([1; 20], Some(2))], ..Complete::default() }),
-        contents::encode("", &Mark { at_ms: 1, shards: vec![([1; 20], 2, 3)] }),
+        contents::encode("", &Mark { at_ms: 1, shards: vec![([1; 20], 2, 3)], backup: None }),
         encode_log(id.shard, &LOG, Vec::new(), &record),
     ]
 }

@@ -72,11 +72,13 @@ const EFFECTS: [(&str, &str); 26] = [
 ];
 
 /// What the simulation itself counts, besides faults and effects.
-pub const CHECKS: [&str; 15] = [
+pub const CHECKS: [&str; 17] = [
     "digests-compared",
     "full-replays",
     "moments-restored",
     "archive-deleted",
+    "archive-intrusions",
+    "archive-forks",
     "starts-from-images",
     "masters-periods",
     "sectors-lost",

@@ -12,9 +12,10 @@ use holdfast_archive::prune::prune;
 use holdfast_archive::restore::{Restored, restore};
 use holdfast_archive::stretch::CLOCKS_DIFFER_MS_MAX;
 use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_server::simulation::{ARCHIVE_STATES, REPAIRS};
 use holdfast_storage::types::ValueRef;
 
-use super::archive::{Archive, Noted};
+use super::archive::{Archive, Intrusion, Noted};
 use super::findings::Finding;
 use super::load::Load;
 use super::run::Simulation;
@@ -25,6 +26,8 @@ use crate::history::Tick;
 const MOMENTS: usize = 30;
 /// A key that is written at the beginning and never again, so that later indexes use its first image.
 pub const WRITTEN_ONCE: &str = "once";
+/// After the last fault the masters have looked at their archive within this time, and mended it.
+const MENDING: Duration = Duration::from_secs(8);
 
 fn restored(catalog: &Catalog, moment: &Moment, slots: &[SlotId]) -> Result<Restored, PlanError> {
     Ok(restore(&catalog.objects, &plan(catalog, moment)?, slots, &mut |_| ())?)
@@ -38,8 +41,35 @@ impl Simulation {
     pub fn check_archive(&mut self, load: &Load) -> Result<(), String> {
         let Some(archive) = self.archive.take() else { return Ok(()) };
         archive.storage.is_sound.store(true, Relaxed);
-        self.run_for(Duration::from_secs(3));
-        self.check_moments(&archive, load).map_err(|what| format!("{}: {what}", Finding::Archive))
+        self.run_for(if archive.intrusion.is_some() { MENDING } else { Duration::from_secs(3) });
+        self.coverage.add("archive-intrusions", archive.intrusion.is_some().into());
+        let checked = self.wait_for_ok(&archive).and_then(|()| self.check_moments(&archive, load));
+        checked.map_err(|what| format!("{}: {what}", Finding::Archive))
+    }
+
+    /// Returns when all masters say `ok`. An operator repairs only a fork, and only where a master reports
+    /// one: so a master that says `ok` wrongly is left as it is, and the restore shows it.
+    fn wait_for_ok(&mut self, archive: &Archive) -> Result<(), String> {
+        let mut troubles = Vec::new();
+        for _ in 0..MENDING.as_secs() {
+            troubles.clear();
+            for (master, _) in self.shards() {
+                let id = self.nodes[master].store().ok_or("a master does not run")?.node_id();
+                let (state, is_repairing) =
+                    ARCHIVE_STATES.with_borrow(|states| states.get(&id).copied()).unwrap_or_default();
+                let has_clone = archive.intrusion.is_some_and(|kind| kind != Intrusion::Deletion);
+                if state == "forked" && !is_repairing && (has_clone || archive.may_lose) {
+                    self.coverage.add("archive-forks", 1);
+                    REPAIRS.with_borrow_mut(|asked| asked.insert(id));
+                }
+                troubles.extend((state != "ok" || is_repairing).then(|| format!("n{master} says {state}")));
+            }
+            if troubles.is_empty() {
+                return Ok(());
+            }
+            self.run_for(Duration::from_secs(1));
+        }
+        Err(troubles.join(", "))
     }
 
     fn check_moments(&mut self, archive: &Archive, load: &Load) -> Result<(), String> {
@@ -49,7 +79,10 @@ impl Simulation {
         };
         let read = || Catalog::read(objects.clone(), cluster, &[]).map_err(|error| error.to_string());
         let catalog = read()?;
-        if !archive.may_lose && catalog.stretches.iter().any(|stretch| stretch.has_lost_records()) {
+        if !archive.may_lose
+            && archive.intrusion.is_none()
+            && catalog.stretches.iter().any(|stretch| stretch.has_lost_records())
+        {
             return Err("it has records that were never committed".into());
         }
         let slots: BTreeSet<SlotId> =
@@ -66,7 +99,7 @@ impl Simulation {
         for noted in marks.into_iter().take(if archive.may_lose { 0 } else { MOMENTS }) {
             let mut mark = noted.mark.clone();
             mark.shards.retain(|(shard, ..)| shards.contains(shard));
-            self.check_moment(&catalog, &Moment::Mark(mark), &slots, (noted.at, noted.at), load)?;
+            self.check_moment(&catalog, &Moment::Mark(mark), &slots, (noted.at, noted.at), load, archive)?;
             // With clocks that differ, a time is some moment from when the first shows it to when the last
             // does.
             let at_ms = noted.clocks.0.midpoint(noted.clocks.1);
@@ -74,7 +107,7 @@ impl Simulation {
             let last = archive.noted.iter().rev().take_while(|noted| noted.clocks.0 > at_ms).last();
             if archive.noted.iter().all(|noted| noted.clocks.1 - noted.clocks.0 < CLOCKS_DIFFER_MS_MAX) {
                 let between = (first.map_or(0, |noted| noted.at), last.map_or(Tick::MAX, |noted| noted.at));
-                self.check_moment(&catalog, &Moment::Time(at_ms), &slots, between, load)?;
+                self.check_moment(&catalog, &Moment::Time(at_ms), &slots, between, load, archive)?;
             }
         }
         let horizon_ms = archive.noted[archive.noted.len() * 3 / 4].clocks.0 + CLOCKS_DIFFER_MS_MAX;
@@ -84,7 +117,7 @@ impl Simulation {
             .filter_map(|shard| catalog.of_shard(*shard).rfind(|stretch| stretch.complete.is_some()))
         {
             let mut pruned = || {
-                prune(&*objects, own.id, horizon_ms, Some(0))
+                prune(&*objects, own.id, horizon_ms, 0)
                     .map(|pruned| self.coverage.add("archive-deleted", pruned.deleted))
             };
             // The folder of a shard that has left may be gone by now.
@@ -126,12 +159,17 @@ impl Simulation {
         slots: &[SlotId],
         (first, last): (Tick, Tick),
         load: &Load,
+        archive: &Archive,
     ) -> Result<(), String> {
         let restored = match restored(catalog, moment, slots) {
             Ok(restored) if restored.on_their_way.is_empty() => restored,
             // A master's newest records may never be committed, and a member that has copied everything has
             // no older log.
-            Ok(_) | Err(PlanError::Lacks(_) | PlanError::TooEarly) => {
+            Ok(_) | Err(PlanError::Lacks(_) | PlanError::TooEarly | PlanError::TimeCameTwice(..)) => {
+                self.coverage.add("moments-refused", 1);
+                return Ok(());
+            }
+            Err(_) if archive.intrusion == Some(Intrusion::Deletion) => {
                 self.coverage.add("moments-refused", 1);
                 return Ok(());
             }

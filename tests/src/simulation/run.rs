@@ -175,7 +175,7 @@ impl Simulation {
             self.watched = watched;
             let (at, nodes) = (self.elapsed().as_millis() as u64, self.nodes.iter());
             if let Some(archive) = self.archive.as_mut().filter(|_| !self.watched.is_empty()) {
-                archive.note(at, nodes.len(), nodes.filter_map(|node| node.store()));
+                archive.note(at, self.watched[0], nodes.len(), nodes.filter_map(|node| node.store()));
             }
         }
     }

@@ -67,7 +67,8 @@ impl Simulation {
     /// The first check that fails.
     pub fn random_faults(&mut self) -> Result<Report, String> {
         // Not in all runs, because the archive has the logs synced more often.
-        self.archive = (self.rng.clone().bool()).then(|| Archive::begin(false));
+        self.archive =
+            (self.rng.clone().bool()).then(|| Archive::begin(false).with_intruder(self.rng.clone().fork()));
         self.begin();
         // Large values fill segments, so that old segments are released and replicas need full copies.
         let padding = [0, 0, 48 << 10][self.rng.usize(..3)];

@@ -8,7 +8,7 @@ use holdfast_archive::stretch::CLOCKS_DIFFER_MS_MAX;
 use holdfast_server::time::{self, utc};
 use holdfast_storage::platform::clock::wall_clock_ms;
 
-use crate::archives::{Archive, short};
+use crate::archives::{Archive, fork_advice, short};
 
 /// A moment that can be restored.
 pub(super) struct Chosen<'a> {
@@ -86,11 +86,10 @@ fn explain(archive: &Archive, error: &PlanError) -> anyhow::Error {
             "Choose a moment that it has, or restore the other shards with --without {}",
             short(*shard)
         ),
-        PlanError::TwoLogs(one, other) => {
-            format!(
-                "Leave one out: --without {0}/{1} or --without {0}/{2}",
-                one.shard, one.number, other.number
-            )
+        PlanError::Forked(heads) => fork_advice(heads),
+        PlanError::TimeCameTwice(..) => {
+            "Add --occurrence last if the clock had been ahead, or --occurrence first if it was right until then"
+                .to_owned()
         }
         PlanError::TooEarly => "Choose a later one".to_owned(),
     };

@@ -1,5 +1,5 @@
 //! Uploads the images for one index. They are made from memory, one slot after the other, while commands go
-//! on. A slot that has had no record since the last index keeps its image.
+//! on. A slot that has had no record since the last index keeps its image, for some time.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,40 @@ use holdfast_storage::store::SendImageError;
 use super::step::{Leading, OBJECT_BYTES, Role, Step, node_error};
 use crate::contents::{self, ImageObject, ImagePart, Index, Row, epoch_before};
 use crate::error::Result;
-use crate::names::{IndexName, Object};
+use crate::names::{IndexName, Object, PASSES_PER_MS};
+
+/// Log that is this old gets an index, and an object that is this old is not used again if one of its images
+/// is outdated. So two indexes later no deleted value is needed any more, and with the hour between two
+/// deletions it is gone within a day after `archive-keep`.
+const OUTDATED_MS_MAX: u64 = 10 * 3_600_000;
+/// No object is used for longer, so that a bucket rule that is this much longer than a moment's age spares it.
+const REUSED_MS_MAX: u64 = 7 * 86_400_000;
+
+/// Whether an index is due.
+pub(super) fn is_due(step: &Step<'_>, leading: &Leading) -> bool {
+    let Some((name, index)) = leading.index.as_ref().filter(|_| !leading.needs_index) else { return true };
+    let now_ms = clock::wall_clock_ms();
+    let is_long = leading.weight >= step.settings.index_bytes && leading.weight >= index.stored_bytes();
+    let is_worn = || {
+        leading.archived > name.from
+            || now_ms.abs_diff(name.at_ms) > REUSED_MS_MAX
+            || index.objects.iter().any(|object| now_ms.abs_diff(object.made_ms()) > REUSED_MS_MAX)
+            || leading.has_outdated_images
+    };
+    !step.settings.is_backup
+        && (is_long && leading.archived > name.end
+            || now_ms.abs_diff(name.at_ms) > OUTDATED_MS_MAX && is_worn())
+}
+
+/// Whether the objects of an index have images that it does not use.
+pub(super) fn has_outdated_images(index: &Index) -> bool {
+    index.objects.iter().map(|object| object.bytes).sum::<u64>() > index.stored_bytes()
+}
 
 /// The making of one index.
 pub(super) struct Pass {
     from: Lsn,
-    /// Makes the names of its objects differ from those of another master.
+    /// Its time. Random digits make the names of its objects differ from those of another master.
     number: u64,
     index: Index,
     /// The number of the next slot.
@@ -32,23 +60,31 @@ pub(super) struct Pass {
 }
 
 impl Pass {
-    pub(super) fn new(leading: &mut Leading, role: &Role) -> Self {
+    pub(super) fn new(step: &Step<'_>, leading: &mut Leading, role: &Role) -> Self {
         let owned = role.slots.iter().map(|range| (range.first.number(), range.last.number())).collect();
-        let mut live: BTreeMap<usize, u64> = BTreeMap::new();
+        let (mut live, began_ms) = (BTreeMap::<usize, u64>::new(), clock::wall_clock_ms());
         if let Some((_, before)) = &leading.index {
-            for part in before.rows.iter().flat_map(|row| &row.parts) {
+            let is_current = |row: &&Row| {
+                let sequence = |slot| step.store.slots().with(slot, |slot| slot.sequence().0);
+                SlotId::new(row.slot).map(sequence) == Some(row.sequence)
+            };
+            for part in before.rows.iter().filter(is_current).flat_map(|row| &row.parts) {
                 *live.entry(part.object).or_default() += u64::from(part.bytes);
             }
-            // A few live images would keep a large object for ever.
             live.retain(|&object, bytes| {
-                *bytes * 4 >= before.objects[object].bytes || before.objects[object].bytes < 1 << 20
+                let object = &before.objects[object];
+                match began_ms.abs_diff(object.made_ms()) {
+                    // A few live images would keep a large object.
+                    ..=OUTDATED_MS_MAX => *bytes * 4 >= object.bytes || object.bytes < 1 << 20,
+                    age_ms => *bytes == object.bytes && age_ms <= REUSED_MS_MAX,
+                }
             });
         }
         leading.weight = 0;
         Self {
             from: leading.archived,
-            number: random::seed(),
-            index: Index { owned, began_ms: clock::wall_clock_ms(), ..Index::default() },
+            number: began_ms.saturating_mul(PASSES_PER_MS).saturating_add(random::seed() % PASSES_PER_MS),
+            index: Index { owned, began_ms, ..Index::default() },
             next: 0,
             reused: live.into_keys().map(|object| (object, None)).collect(),
             open: None,
@@ -87,7 +123,7 @@ impl Pass {
             epoch: epoch_before(&log.epoch_history(), end),
             at_ms: clock::wall_clock_ms(),
         });
-        if leading.index.is_none() {
+        if leading.index.is_none() || leading.needs_index {
             leading.next_round_ms = 0;
         }
         Ok(true)
@@ -146,7 +182,7 @@ impl Pass {
             (row.sequence, row.raw_bytes) = (header.stamp.sequence.0, header.raw_end());
             let (object, bytes) = self.open.get_or_insert_with(|| {
                 let numbers = (self.from.0, self.number, self.index.objects.len() as u64);
-                self.index.objects.push(ImageObject { numbers, bytes: 0 });
+                self.index.objects.push(ImageObject { numbers, bytes: 0, crc: 0 });
                 (self.index.objects.len() - 1, Vec::new())
             });
             match row.parts.last_mut().filter(|part| part.object == *object) {
@@ -169,7 +205,7 @@ impl Pass {
             return Ok(false);
         };
         let object = &mut self.index.objects[*place];
-        object.bytes = bytes.len() as u64;
+        (object.bytes, object.crc) = (bytes.len() as u64, crc32fast::hash(bytes));
         step.put(&object.name(&leading.id), bytes.clone())?;
         self.open = None;
         Ok(true)
@@ -177,7 +213,11 @@ impl Pass {
 
     /// Images may have records that were not committed. So they count only when the archive has that log.
     fn finish(&mut self, step: &mut Step<'_>, leading: &mut Leading, name: IndexName) -> Result<bool> {
-        if leading.archived < name.end || !step.can_continue(leading) {
+        if leading.archived < name.end {
+            return Ok(false);
+        }
+        step.check_claim(leading)?;
+        if !step.can_continue(leading) {
             return Ok(false);
         }
         let object = leading.id.name(Object::Index(name));
@@ -189,7 +229,10 @@ impl Pass {
             );
         }
         step.progress.restorable_from_ms.get_or_insert(name.at_ms);
+        leading.has_news |= leading.complete.first_ms.is_none();
+        leading.complete.first_ms.get_or_insert(name.at_ms);
+        (leading.needs_index, leading.has_outdated_images) = (false, has_outdated_images(&self.index));
         (leading.index, self.is_done) = (Some((name, std::mem::take(&mut self.index))), true);
-        Ok(false)
+        Ok(leading.has_news)
     }
 }

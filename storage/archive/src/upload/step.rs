@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 
 use holdfast_ids::{ClusterId, Lsn, ShardId, SlotRange};
-use holdfast_storage::log::{view_checked_record, whole_records};
+use holdfast_storage::log::{MORE_FOLLOWS, view_checked_record, whole_records};
 use holdfast_storage::platform::clock;
 use holdfast_storage::platform::sabotage::{self, Switch};
 use holdfast_storage::store::Store;
 
-use crate::contents::{Complete, Index, encode_log};
-use crate::error::{ArchiveError, Result};
+use crate::contents::{self, Complete, Index, encode_log};
+use crate::error::{ArchiveError, Result, if_sound};
 use crate::names::{IndexName, LogName, Object, StretchId};
 use crate::objects::Objects;
+use crate::stretch::DISORDER_MS_MAX;
 
 /// An object is uploaded when it has about this many bytes.
 pub(super) const OBJECT_BYTES: usize = 8 << 20;
@@ -40,6 +41,11 @@ pub struct Settings {
     pub index_bytes: u64,
     /// This is a backup: it gets one index, and no log from before that.
     pub is_backup: bool,
+    /// Back to this age every moment is kept, ms; `None`: nothing is deleted.
+    pub keep_ms: Option<u64>,
+    /// How much the checks read again. With 1 it is an object and 1 MB in three times `delay_ms`, and a
+    /// quarter of the bytes that are uploaded.
+    pub reading: u64,
 }
 
 /// How far the archive is.
@@ -70,20 +76,37 @@ pub(super) struct Leading {
     pub(super) era: u64,
     pub(super) archived: Lsn,
     pub(super) index: Option<(IndexName, Index)>,
+    /// Its objects have images that it does not use.
+    pub(super) has_outdated_images: bool,
     /// The weight of the log since that index.
     pub(super) weight: u64,
     /// What is being uploaded: the log that was written at this time.
     pub(super) round: Option<(Lsn, u64)>,
     /// When the next round begins, monotonic clock, ms.
     pub(super) next_round_ms: u64,
-    /// What was written last.
+    /// What was written last, with the changes since.
     pub(super) complete: Complete,
+    /// It has such changes.
+    pub(super) has_news: bool,
+    /// The index does not give the newest moment any more, and has lost the rows whose images are missing.
+    pub(super) needs_index: bool,
+    /// Why the storage may lack something. A check is to find out.
+    pub(super) doubt: Option<String>,
     /// The shards that had slots at the last step.
     pub(super) shards: BTreeSet<ShardId>,
-    /// The piece of log that this node has uploaded last.
-    pub(super) newest: Option<LogName>,
-    /// The storage lacks what it was given.
-    pub(super) is_lost: bool,
+    /// Why it cannot write to this stretch any more.
+    pub(super) ended: Option<Ended>,
+}
+
+/// Why a master has to look for its place again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Ended {
+    /// The storage lacks the stretch's object `complete`.
+    Gone,
+    /// Another writer has claimed the stretch.
+    Claimed,
+    /// Another writer's log hides this one's there.
+    Overwritten,
 }
 
 /// What one step works with.
@@ -119,23 +142,35 @@ impl Step<'_> {
     /// Whether the log is still the one that the stretch has, and has the rest. If not, the next step looks
     /// for another place to continue.
     pub(super) fn can_continue(&self, leading: &Leading) -> bool {
-        !leading.is_lost
+        leading.ended.is_none()
             && self.store.log().positions().era() == leading.era
             && self.store.log().first_lsn() <= leading.archived
     }
 
-    /// Checks that the storage still has this object. Someone may have emptied the bucket, or another file
-    /// system may be mounted there.
-    pub(super) fn check_kept(&self, leading: &mut Leading, object: Option<Object>) -> Result<()> {
+    /// Checks that the stretch is still this writer's. Someone may also have emptied the bucket, or another
+    /// file system may be mounted there.
+    pub(super) fn check_claim(&mut self, leading: &mut Leading) -> Result<()> {
         // The objects of a backup have gone to its client.
-        if let Some(name) = object.filter(|_| !self.settings.is_backup).map(|object| leading.id.name(object))
-            && self.objects.get(&name, Some(0..1))?.is_none()
-        {
+        if self.settings.is_backup || leading.ended.is_some() {
+            return Ok(());
+        }
+        let (name, own) = (leading.id.name(Object::Complete), &leading.complete);
+        let Some(stored) = if_sound(contents::read::<Complete>(self.objects, &name))? else {
             tracing::error!(
                 name,
-                "an object that was uploaded is gone: the archive was emptied, or is another one now"
+                "an object that was uploaded is gone or garbled: the archive was emptied, or is another one now"
             );
-            leading.is_lost = true;
+            leading.ended = Some(Ended::Gone);
+            return Ok(());
+        };
+        if stored.claim > own.claim {
+            leading.ended = Some(Ended::Claimed);
+        } else if (stored.claim, stored.epoch, stored.lsn, stored.at_ms)
+            < (own.claim, own.epoch, own.lsn, own.at_ms)
+        {
+            // A late upload of the master before, or the storage has gone back to an earlier state.
+            self.put(&name, contents::encode(&name, own))?;
+            leading.doubt = Some(format!("{name} was an older one than this master has written"));
         }
         Ok(())
     }
@@ -161,8 +196,15 @@ impl Step<'_> {
             .is_some_and(|(end, _)| leading.archived < end.min(safe) && (end <= safe || is_late));
         let is_due = is_wanted || safe.0.saturating_sub(leading.archived.0) >= OBJECT_BYTES as u64;
         if is_due {
-            self.check_kept(leading, leading.newest.map(Object::Log))?;
-            self.upload_piece(leading, safe)?;
+            self.check_claim(leading)?;
+            if let Some(name) = self.upload_piece(leading, leading.archived, safe)? {
+                let bytes = name.end.since(name.first);
+                (leading.archived, self.progress.archived) = (name.end, Some(name.end));
+                leading.weight += bytes.max(PIECE_WEIGHT_MIN);
+                self.progress.log_bytes += bytes;
+                let known_ms = name.newest_ms.min(clock::wall_clock_ms()).saturating_sub(1);
+                self.progress.complete_ms = self.progress.complete_ms.max(known_ms);
+            }
         }
         if let Some((_, at_ms)) = leading.round.take_if(|(end, _)| leading.archived >= *end) {
             self.progress.complete_ms = at_ms;
@@ -170,8 +212,14 @@ impl Step<'_> {
         Ok(is_due)
     }
 
-    fn upload_piece(&mut self, leading: &mut Leading, safe: Lsn) -> Result<()> {
-        let (log, first, mut records) = (self.store.log(), leading.archived, Vec::new());
+    /// Uploads the log from `first` on, at most up to `safe`. `None` if this node cannot continue.
+    pub(super) fn upload_piece(
+        &mut self,
+        leading: &Leading,
+        first: Lsn,
+        safe: Lsn,
+    ) -> Result<Option<LogName>> {
+        let (log, mut records) = (self.store.log(), Vec::new());
         let mut history = log.epoch_history();
         let limit = history
             .iter()
@@ -186,27 +234,22 @@ impl Step<'_> {
             read = log.read_records(end, 1, &mut records);
         }
         let end = match read {
-            _ if !self.can_continue(leading) => return Ok(()),
+            _ if !self.can_continue(leading) => return Ok(None),
             read => read.map_err(node_error)?,
         };
-        let mut name =
-            LogName { epoch: view_checked_record(&records, first).header.epoch, first, end, newest_ms: 0 };
-        let mut at = first;
-        while at < end {
-            let record = view_checked_record(&records[at.since(first) as usize..], at);
-            (name.newest_ms, at) = (name.newest_ms.max(record.header.wall_clock_ms), record.end());
+        let epoch = view_checked_record(&records, first).header.epoch;
+        let (mut name, mut is_in_group) = (LogName { epoch, first, end: first, newest_ms: 0 }, false);
+        while name.end < end {
+            let record = view_checked_record(&records[name.end.since(first) as usize..], name.end);
+            if !is_in_group && record.header.wall_clock_ms.saturating_add(DISORDER_MS_MAX) < name.newest_ms {
+                break;
+            }
+            (name.newest_ms, name.end) = (name.newest_ms.max(record.header.wall_clock_ms), record.end());
+            is_in_group = record.header.flags & MORE_FOLLOWS != 0;
         }
+        records.truncate(name.end.since(first) as usize);
         history.retain(|(_, start)| *start < first);
-        self.put(
-            &leading.id.name(Object::Log(name)),
-            encode_log(leading.id.shard, &name, history, &records),
-        )?;
-        (leading.archived, leading.newest) = (end, Some(name));
-        leading.weight += end.since(first).max(PIECE_WEIGHT_MIN);
-        self.progress.archived = Some(end);
-        self.progress.log_bytes += end.since(first);
-        self.progress.complete_ms =
-            self.progress.complete_ms.max(name.newest_ms.min(clock::wall_clock_ms()).saturating_sub(1));
-        Ok(())
+        let bytes = encode_log(leading.id.shard, &name, history, &records);
+        self.put(&leading.id.name(Object::Log(name)), bytes).map(|()| Some(name))
     }
 }

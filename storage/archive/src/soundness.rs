@@ -1,0 +1,270 @@
+//! Reads objects again, and finds which moments of a stretch are whole. A master's check and
+//! `restore --verify` both judge by this file, and so does a restore that chooses its index.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use holdfast_ids::Lsn;
+
+use crate::contents::{Complete, ImageObject, Index, LogPiece, Row};
+use crate::error::{ArchiveError, Result, damaged, if_sound};
+use crate::names::{IndexName, LogName, Object, StretchId};
+use crate::objects::Objects;
+use crate::platform::ReadAhead;
+use crate::stretch::Stretch;
+
+/// Objects that are not as they were written, by their names, each with what is wrong.
+pub type Garbled = BTreeMap<String, String>;
+
+/// Something to read again.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Item {
+    Log(LogName),
+    /// Two pieces of one epoch that overlap. The second does not begin before the first.
+    Overlap(LogName, LogName),
+    Index(IndexName),
+    Images(ImageObject),
+}
+
+impl Item {
+    /// About how many bytes it has.
+    pub(crate) fn bytes(&self) -> u64 {
+        match self {
+            Self::Log(name) | Self::Overlap(_, name) => name.end.since(name.first),
+            Self::Index(_) => 300 << 10,
+            Self::Images(object) => object.bytes,
+        }
+    }
+
+    /// Reads it. An object that is gone is not garbled: it may have been deleted for its age just now.
+    pub(crate) fn read(&self, objects: &dyn Objects, id: StretchId) -> Result<Garbled> {
+        let with = |name: String, check: &dyn Fn(&str, &[u8]) -> Result<()>| {
+            objects.get(&name, None)?.map_or(Ok(()), |bytes| check(&name, &bytes))
+        };
+        let read = match *self {
+            Self::Log(log) => {
+                with(id.name(Object::Log(log)), &|_, bytes| LogPiece::decode(&id, &log, bytes).map(drop))
+            }
+            Self::Index(index) => {
+                with(id.name(Object::Index(index)), &|name, bytes| Index::decode(name, bytes).map(drop))
+            }
+            Self::Images(object) => with(object.name(&id), &|name, bytes| object.check(name, bytes)),
+            Self::Overlap(one, other) => {
+                let wrong = |log| (id.name(Object::Log(log)), TWO_LOGS.to_owned());
+                let is_same = if_sound(is_same_log(objects, id, one, other))?.unwrap_or(true);
+                return Ok(if is_same { Garbled::new() } else { [one, other].map(wrong).into() });
+            }
+        };
+        match read {
+            Err(ArchiveError::Damaged { object, what }) => Ok([(object, what)].into()),
+            read => read.map(|()| Garbled::new()),
+        }
+    }
+}
+
+pub(crate) const TWO_LOGS: &str = "it does not fit its neighbours: two nodes have uploaded different logs";
+
+fn is_same_log(objects: &dyn Objects, id: StretchId, one: LogName, other: LogName) -> Result<bool> {
+    let (earlier, later) = (LogPiece::read(objects, &id, &one)?, LogPiece::read(objects, &id, &other)?);
+    Ok(earlier.from(other.first).iter().zip(later.from(other.first)).all(|(one, other)| one == other))
+}
+
+/// The objects of the indexes that were found whole, so that the next check need not read these indexes.
+pub(crate) type KnownIndexes = BTreeMap<StretchId, (IndexName, Vec<ImageObject>)>;
+
+impl Stretch {
+    /// The pairs of pieces that must agree. An upload that was repeated leaves one, and so do two writers.
+    pub(crate) fn overlaps(&self) -> Vec<(LogName, LogName)> {
+        let (mut found, mut longest) = (Vec::new(), None::<LogName>);
+        for &name in &self.logs {
+            let before = longest.filter(|before| before.epoch == name.epoch);
+            found.extend(before.filter(|before| name.first < before.end).map(|before| (before, name)));
+            longest = before.filter(|before| before.end >= name.end).or(Some(name));
+        }
+        found
+    }
+
+    /// Checks that the log from `from` to `end` is that of one writer.
+    pub(crate) fn check_overlaps(&self, objects: &dyn Objects, from: Lsn, end: Lsn) -> Result<()> {
+        for (one, other) in self.overlaps() {
+            // A damaged one is noticed when it is read, if it counts.
+            if other.first < end
+                && one.end.max(other.end) > from
+                && if_sound(is_same_log(objects, self.id, one, other))? == Some(false)
+            {
+                return Err(damaged(&self.id.name(Object::Log(other)), TWO_LOGS));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads an index. Images that are missing are taken from a later index, which the master has made when
+    /// it found that, if their slots have had no record in between.
+    ///
+    /// # Errors
+    /// When it is damaged, or lacks images all the same.
+    pub fn whole_index(&self, objects: &dyn Objects, name: IndexName) -> Result<Index> {
+        let mut index = self.read_index(objects, name)?;
+        let Err(failure) = self.check_images(&index) else { return Ok(index) };
+        let later = &self.indexes[self.indexes.partition_point(|other| *other <= name)..];
+        while let Some(&lost) = index.objects.iter().find(|object| !self.has_images(object)) {
+            match self.first_without(objects, later, &lost)? {
+                Some(lender) => self.borrow(&mut index, &lender, &lost),
+                None => return Err(failure),
+            }
+            if index.objects.contains(&lost) {
+                return Err(failure);
+            }
+        }
+        Ok(index)
+    }
+
+    /// The first of these indexes that no longer names this object. No index names it again after that.
+    fn first_without(
+        &self,
+        objects: &dyn Objects,
+        mut indexes: &[IndexName],
+        lost: &ImageObject,
+    ) -> Result<Option<Index>> {
+        let mut found = None;
+        while let Some(&middle) = indexes.get(indexes.len() / 2) {
+            let is_after = |index: &Index| {
+                (middle.from.0, index.began_ms) >= (lost.numbers.0, lost.made_ms())
+                    && !index.objects.contains(lost)
+            };
+            match if_sound(self.read_index(objects, middle))?.filter(is_after) {
+                Some(index) => (found, indexes) = (Some(index), &indexes[..indexes.len() / 2]),
+                None => indexes = &indexes[indexes.len() / 2 + 1..],
+            }
+        }
+        Ok(found)
+    }
+
+    /// Replaces the rows whose objects are missing by those of `lender`, where these are the same moment of
+    /// the slot.
+    fn borrow(&self, index: &mut Index, lender: &Index, lost: &ImageObject) {
+        let mut rows = Vec::with_capacity(index.rows.len());
+        for row in &index.rows {
+            let is_whole = row.parts.iter().all(|part| self.has_images(&index.objects[part.object]));
+            // Only newer or whole objects, so that borrowing comes to an end.
+            let is_better = |object: &ImageObject| self.has_images(object) || object > lost;
+            let is_usable = |other: &&Row| {
+                !is_whole
+                    && other.sequence == row.sequence
+                    && other.parts.iter().all(|part| is_better(&lender.objects[part.object]))
+            };
+            rows.push(lender.row(row.slot).filter(is_usable).map_or((row, &*index), |other| (other, lender)));
+        }
+        let named = rows.iter().flat_map(|(row, of)| row.parts.iter().map(|part| of.objects[part.object]));
+        let objects = Vec::from_iter(named.collect::<BTreeSet<_>>());
+        let renumber = |(row, of): (&Row, &Index)| {
+            let mut row = row.clone();
+            for part in &mut row.parts {
+                part.object = objects.partition_point(|object| *object < of.objects[part.object]);
+            }
+            row
+        };
+        let rows = rows.into_iter().map(renumber).collect();
+        (index.rows, index.objects) = (rows, objects);
+    }
+
+    /// As [`Self::spans`], without the moments whose images are missing. It reads indexes, but no images.
+    ///
+    /// # Errors
+    /// When the storage does not answer.
+    pub fn whole_spans(&self, objects: &dyn Objects) -> Result<Vec<(u64, u64)>> {
+        let mut failure = None;
+        let spans = self.spans_from(&mut |name| match if_sound(self.whole_index(objects, name)) {
+            Ok(index) => index.is_some(),
+            Err(error) => failure.replace(error).is_none(),
+        });
+        failure.map_or(Ok(spans), Err)
+    }
+
+    /// The first moment from which on nothing is missing, ms since 1970. It reads indexes, but no images.
+    pub(crate) fn whole_since_ms(
+        &self,
+        objects: &dyn Objects,
+        known: &mut KnownIndexes,
+    ) -> Result<Option<u64>> {
+        let run = self.pieces.chunk_by(|one, next| one.end == next.first).next_back();
+        let first =
+            run.filter(|run| run[run.len() - 1].end == self.end()).map_or(self.end(), |run| run[0].first);
+        let candidates = self.indexes.iter().filter(|index| index.from >= first && self.check_end().is_ok());
+        self.first_whole(objects, candidates, known)
+    }
+
+    fn first_whole<'i>(
+        &self,
+        objects: &dyn Objects,
+        indexes: impl Iterator<Item = &'i IndexName>,
+        known: &mut KnownIndexes,
+    ) -> Result<Option<u64>> {
+        for &name in indexes {
+            let is_known = known.get(&self.id).is_some_and(|(own, images)| {
+                *own == name && images.iter().all(|object| self.has_images(object))
+            });
+            if !is_known {
+                let Some(index) = if_sound(self.whole_index(objects, name))? else { continue };
+                known.insert(self.id, (name, index.objects));
+            }
+            return Ok(Some(name.at_ms));
+        }
+        Ok(None)
+    }
+
+    /// Up to which time moments are lost that `newest`, the last word of the shard's master, promises at
+    /// `now_ms`. `since_ms` is what [`Self::whole_since_ms`] has returned.
+    pub(crate) fn lost_until_ms(
+        &self,
+        objects: &dyn Objects,
+        since_ms: Option<u64>,
+        newest: &Complete,
+        now_ms: u64,
+    ) -> Result<Option<u64>> {
+        let had_ms = self.complete.as_ref().and_then(|complete| complete.first_ms).or(self.first_ms());
+        let Some(had_ms) = had_ms else { return Ok(None) };
+        let kept_ms = newest.keep_ms.map_or(0, |keep_ms| now_ms.max(newest.at_ms).saturating_sub(keep_ms));
+        let until_ms = since_ms.unwrap_or(self.last_ms().max(had_ms).saturating_add(1));
+        if until_ms <= had_ms.max(kept_ms).max(newest.given_up_ms) {
+            return Ok(None);
+        }
+        if newest.keep_ms.is_none() {
+            // Then a rule of the bucket may delete the oldest objects, and only a hole is a loss.
+            let has_log = |index: &&IndexName| index.from >= self.first();
+            let oldest_ms =
+                self.first_whole(objects, self.indexes.iter().filter(has_log), &mut KnownIndexes::new())?;
+            return Ok(oldest_ms.filter(|oldest_ms| *oldest_ms < until_ms).map(|_| until_ms));
+        }
+        Ok(Some(until_ms))
+    }
+
+    /// Reads all its objects. `advance` gets the size of each.
+    pub(crate) fn read_all(
+        &self,
+        objects: &Arc<dyn Objects>,
+        advance: &mut dyn FnMut(u64),
+    ) -> Result<Garbled> {
+        let mut items: BTreeSet<Item> = self.pieces.iter().map(|piece| Item::Log(piece.name)).collect();
+        items.extend(self.overlaps().into_iter().map(|(one, other)| Item::Overlap(one, other)));
+        for &name in &self.indexes {
+            match if_sound(self.read_index(&**objects, name))? {
+                Some(index) => {
+                    let listed = index.objects.into_iter().filter(|object| self.has_images(object));
+                    items.extend(listed.map(Item::Images));
+                }
+                None => drop(items.insert(Item::Index(name))),
+            }
+        }
+        let (mut coming, mut garbled) = (ReadAhead::default(), Garbled::new());
+        for item in items {
+            let (objects, id) = (objects.clone(), self.id);
+            coming.push(item.bytes(), move || Ok((item.bytes(), item.read(&*objects, id)?)));
+        }
+        while let Some((bytes, found)) = coming.pop()? {
+            advance(bytes);
+            garbled.extend(found);
+        }
+        Ok(garbled)
+    }
+}

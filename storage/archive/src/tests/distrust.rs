@@ -1,0 +1,263 @@
+//! Second writers, damage, clocks, and what is deleted: the master's verdict must be true, and a restore right
+//! or refused.
+
+use super::*;
+use crate::catalog::Occurrence;
+use crate::contents::{self, Backup};
+use crate::verify::verify;
+
+const DAY_MS: u64 = 86_400_000;
+
+fn copy_of(own: &Path, objects: &Arc<dyn Objects>) -> Shard {
+    let copy = own.with_extension("copy");
+    assert!(std::process::Command::new("cp").arg("-r").args([own, &copy]).status().unwrap().success());
+    Shard::open(&copy, objects)
+}
+
+fn catalog(objects: &Arc<dyn Objects>) -> Catalog {
+    Catalog::read(objects.clone(), CLUSTER, &[]).unwrap()
+}
+
+fn is_verified(objects: &Arc<dyn Objects>) -> bool {
+    let found = verify(&catalog(objects), wall_clock_ms(), &mut |_| ()).unwrap();
+    found.garbled.is_empty() && found.lost.is_empty() && found.lost_marks.is_empty()
+}
+
+fn garble(objects: &Arc<dyn Objects>, name: &str) {
+    let mut bytes = objects.read(name, None).unwrap().to_vec();
+    let at = bytes.len() - 12;
+    bytes[at] ^= 0x55;
+    objects.put(name, bytes).unwrap();
+}
+
+fn first_named(objects: &Arc<dyn Objects>, part: &str) -> String {
+    names_in(objects).into_iter().find(|name| name.contains(part)).unwrap()
+}
+
+/// A shard whose first images hold a key that never changes, and whose oldest log is gone from its disk.
+fn with_history(path: &Path, objects: &Arc<dyn Objects>) -> (Shard, Vec<(Moment, Digests)>) {
+    let mut shard = Shard { keep_ms: Some(DAY_MS), ..Shard::open(path, objects) };
+    (0..3).for_each(|_| shard.set("cold", &[1; 600_000]));
+    shard.store.checkpoint().unwrap();
+    shard.upload(RARELY);
+    let mut moments = Vec::new();
+    for _ in 0..4 {
+        next_millisecond();
+        shard.push("list");
+        moments.push(shard.mark());
+        shard.upload(RARELY);
+        shard.push("list");
+        shard.upload(ALWAYS);
+    }
+    (shard, moments)
+}
+
+#[test]
+fn a_second_writer_is_noticed_wherever_it_begins_and_a_restore_asks_until_one_is_chosen() {
+    for (is_behind, has_new_epoch) in [(false, false), (false, true), (true, false), (true, true)] {
+        let (root, objects) = (tempfile::tempdir().unwrap(), storage());
+        let mut real = Shard::open(&root.path().join("real"), &objects);
+        real.set("price", b"19.99");
+        real.upload(RARELY);
+        let (before, mut copy) = (real.mark(), copy_of(&root.path().join("real"), &objects));
+        if is_behind {
+            real.push("orders");
+            real.upload(RARELY);
+        }
+        if has_new_epoch {
+            copy.fail_over(copy.store.log().end().lsn);
+        }
+        copy.set("price", b"00.01");
+        copy.upload(RARELY);
+        real.push("orders");
+        real.upload(RARELY);
+        assert_eq!(real.uploader.verdict().rivals.len(), 1, "{is_behind} {has_new_epoch}");
+        let Err(PlanError::Forked(heads)) = digests(&objects, &Moment::Newest) else { panic!("it must ask") };
+        assert_eq!(heads.len(), 2);
+        real.repair();
+        assert_eq!(digests(&objects, &Moment::Newest).unwrap(), real.mark().1);
+        assert_eq!(digests(&objects, &before.0).unwrap(), before.1);
+        assert!(is_verified(&objects));
+
+        // A copy that still runs is not overruled for good, even if it writes nothing.
+        copy.upload(RARELY);
+        assert!(matches!(digests(&objects, &Moment::Newest), Err(PlanError::Forked(_))));
+    }
+}
+
+#[test]
+fn two_logs_in_one_stretch_are_refused() {
+    let (root, objects, elsewhere) = (tempfile::tempdir().unwrap(), storage(), storage());
+    let mut real = Shard::open(&root.path().join("real"), &objects);
+    real.set("price", b"19.99");
+    real.upload(RARELY);
+    let mut copy = copy_of(&root.path().join("real"), &elsewhere);
+    let carry = |from: &Arc<dyn Objects>, to: &Arc<dyn Objects>, part: &str| {
+        for name in names_in(from).iter().filter(|name| name.contains(part)) {
+            to.put(name, from.read(name, None).unwrap().into()).unwrap();
+        }
+    };
+    carry(&objects, &elsewhere, "");
+    copy.set("price", b"00.01");
+    copy.upload(RARELY);
+    next_millisecond();
+    real.set("price", b"29.99");
+    real.upload(RARELY);
+    carry(&elsewhere, &objects, "/log/");
+    assert!(digests(&objects, &Moment::Newest).unwrap_err().to_string().contains("different logs"));
+    real.repair();
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), real.mark().1);
+}
+
+#[test]
+fn images_that_a_bucket_rule_has_deleted_are_uploaded_afresh_and_younger_moments_come_back() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let (mut shard, moments) = with_history(directory.path(), &objects);
+    objects.delete(&first_named(&objects, ".img")).unwrap();
+    assert!(digests(&objects, &Moment::Newest).is_err());
+    shard.upload(RARELY);
+    assert!(shard.uploader.verdict().damage.is_none());
+    for (moment, expected) in moments.iter().chain([&(Moment::Newest, shard.mark().1)]) {
+        assert_eq!(digests(&objects, moment).unwrap(), *expected);
+    }
+}
+
+#[test]
+fn a_garbled_image_is_found_without_being_asked_and_a_loss_is_reported_until_it_is_accepted() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let (mut shard, _) = with_history(directory.path(), &objects);
+    shard.set("cold", b"changed, so no later image can stand in");
+    shard.upload(RARELY);
+    let name = first_named(&objects, ".img");
+    garble(&objects, &name);
+    let shards = [shard.store.shard_id()].into();
+    let role = Role { cluster: CLUSTER, leads: true, slots: SlotRange::fold(SlotId::all()), shards };
+    // Another `archive-keep` makes a check due at once.
+    let often = Settings { delay_ms: 1, keep_ms: Some(2 * DAY_MS), ..settings(RARELY) };
+    for _ in 0..100_000 {
+        shard.uploader.step_and_check(&shard.store, &|| role.clone(), often).unwrap();
+        if shard.uploader.verdict().lost_until_ms.is_some() {
+            break;
+        }
+        next_millisecond();
+    }
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.mark().1);
+    assert_eq!(shard.uploader.verdict().lost_until_ms, shard.uploader.progress.restorable_from_ms);
+    assert!(!is_verified(&objects));
+    shard.repair();
+    assert!(is_verified(&objects) && shard.uploader.verdict().lost_until_ms.is_none());
+}
+
+#[test]
+fn verify_notices_each_garbled_or_missing_object_and_a_repair_leaves_only_true_claims() {
+    let (root, sound) = (tempfile::tempdir().unwrap(), storage());
+    let (mut shard, moments) = with_history(&root.path().join("node"), &sound);
+    let (newest, slots) = (shard.mark().1, ["cold", "list"].map(|key| SlotId::of_key(key.as_bytes())));
+    let slots = Vec::from_iter(std::collections::BTreeSet::from(slots));
+    let found = |objects: &Arc<dyn Objects>, moment: &Moment| {
+        let slots = restored(objects, moment, &slots).ok()?.slots;
+        Some(slots.into_iter().map(|(slot, data)| (slot, data.digest())).collect::<Digests>())
+    };
+    for (name, is_deleted) in names_in(&sound).iter().flat_map(|name| [(name, false), (name, true)]) {
+        let objects = storage();
+        for name in names_in(&sound) {
+            objects.put(&name, sound.read(&name, None).unwrap().into()).unwrap();
+        }
+        if is_deleted {
+            objects.delete(name).unwrap()
+        } else {
+            garble(&objects, name)
+        };
+        let are_all_right = || moments.iter().all(|(mark, was)| found(&objects, mark).as_ref() == Some(was));
+        if !name.contains("/complete/") {
+            assert!(!is_verified(&objects) || is_deleted && are_all_right(), "{name}");
+        }
+        assert!(found(&objects, &Moment::Newest).is_none_or(|found| found == newest), "{name}");
+        shard.uploader = Uploader::new(objects.clone());
+        shard.repair();
+        assert_eq!(found(&objects, &Moment::Newest).as_ref(), Some(&newest), "{name}");
+        let has_given_up = shard.uploader.verdict().repaired.iter().any(|line| line.contains("are lost"));
+        assert!(is_verified(&objects) && (has_given_up || are_all_right()), "{name}");
+    }
+}
+
+#[test]
+fn a_master_that_sees_nothing_of_another_shard_says_so() {
+    let (root, objects) = (tempfile::tempdir().unwrap(), storage());
+    let [mut one, mut other] = ["one", "other"].map(|name| Shard::open(&root.path().join(name), &objects));
+    let role = Role {
+        cluster: CLUSTER,
+        leads: true,
+        slots: SlotRange::fold(SlotId::all()),
+        shards: [one.store.shard_id(), other.store.shard_id()].into(),
+    };
+    let mut absent = || {
+        one.uploader.hurry();
+        one.uploader.step(&one.store, &|| role.clone(), settings(RARELY)).unwrap();
+        one.uploader.verdict().absent.clone()
+    };
+    assert_eq!(absent(), [other.store.shard_id()]);
+    other.upload(RARELY);
+    assert_eq!(absent(), []);
+}
+
+#[test]
+fn a_time_that_came_twice_is_refused_until_the_operator_says_which_is_meant() {
+    // The later writes are in the same upload as the one from the wrong clock, or in others.
+    for uploads_between in [false, true] {
+        let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+        let mut shard = Shard::open(directory.path(), &objects);
+        shard.push("early");
+        shard.upload(RARELY);
+        let first = shard.mark().1;
+        shard.change(SlotId::of_key(b"during"), |data| {
+            data.set_now_ms(wall_clock_ms() + DAY_MS);
+            data.mutate(&Mutation::SetInteger { key: b"during"[..].into(), value: 1 });
+        });
+        shard.push("orders");
+        if uploads_between {
+            shard.upload(ALWAYS);
+        }
+        let (last, at_ms) = (shard.mark().1, wall_clock_ms());
+        next_millisecond();
+        shard.push("too late");
+        shard.upload(RARELY);
+        assert!(matches!(digests(&objects, &Moment::Time(at_ms)), Err(PlanError::TimeCameTwice(..))));
+        for (occurrence, expected) in [(Occurrence::First, first), (Occurrence::Last, last)] {
+            let mut catalog = catalog(&objects);
+            catalog.occurrence = Some(occurrence);
+            let lsn = plan(&catalog, &Moment::Time(at_ms)).unwrap()[0].lsn;
+            let mark = Mark { at_ms, shards: vec![shard.place_at(lsn)], backup: None };
+            assert_eq!(digests(&objects, &Moment::Mark(mark)).unwrap(), expected);
+        }
+    }
+}
+
+#[test]
+fn a_backup_at_the_path_of_an_archive_stays_until_its_own_end() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut shard = Shard::open(directory.path(), &objects);
+    shard.push("list");
+    shard.store.log().sync().unwrap();
+    let (role, now_ms) = (|| Role { cluster: CLUSTER, leads: true, ..Role::default() }, wall_clock_ms());
+    while shard.uploader.step(&shard.store, &role, Settings { is_backup: true, ..settings(RARELY) }).unwrap()
+    {
+    }
+    let (Moment::Mark(mut mark), expected) = shard.mark() else { unreachable!() };
+    let stretches = vec![(shard.store.shard_id().0, shard.uploader.progress.stretch.unwrap().number)];
+    (mark.at_ms, mark.backup) =
+        (now_ms, Some(Backup { stretches, keep_until_ms: Some(now_ms + 30 * DAY_MS) }));
+    for (name, mark) in [("kept", &mark), ("plain", &Mark { backup: None, ..mark.clone() })] {
+        let name = format!("{}/{name}", names::marks_folder(CLUSTER));
+        objects.put(&name, contents::encode(&name, mark)).unwrap();
+    }
+    shard.uploader = Uploader::new(objects.clone());
+    shard.push("list");
+    shard.upload(RARELY);
+    let own = shard.uploader.progress.stretch.unwrap();
+    prune(&*objects, own, now_ms + 20 * DAY_MS, 14 * DAY_MS).unwrap();
+    assert_eq!(catalog(&objects).marks, ["kept"]);
+    assert_eq!(digests(&objects, &Moment::Mark(mark)).unwrap(), expected);
+    prune(&*objects, own, now_ms + 31 * DAY_MS, 14 * DAY_MS).unwrap();
+    assert!(names_in(&objects).iter().all(|name| !name.contains("backup") && !name.contains("marks")));
+}

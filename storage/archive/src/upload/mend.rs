@@ -1,0 +1,322 @@
+//! When the archive is checked, and what is done about the findings.
+//!
+//! A *look* lists only what the newest moment needs. It costs three requests, and can only raise a doubt. A
+//! *check* (`check.rs`) lists the whole shard, and only a check without findings ends a doubt. Missing log is
+//! uploaded again while the node has it; all else is mended by a new index.
+
+use std::sync::Arc;
+
+use holdfast_ids::{Lsn, ShardId};
+use holdfast_storage::platform::{clock, random};
+use holdfast_storage::store::Store;
+
+use super::images::Pass;
+use super::step::{Ended, Leading, Role, Settings, Step};
+use crate::check::{Check, Findings, Memory};
+use crate::contents::epoch_before;
+use crate::error::Result;
+use crate::names::{self, Object};
+use crate::objects::Objects;
+use crate::stretch::{self, ShardListing};
+use crate::timeline::{self, heads};
+
+/// One request of a listing gives so many names.
+const NAMES_PER_REQUEST: usize = 1000;
+/// A look is due after this many times `archive-delay`, for each request of the last one.
+const LOOK_DELAYS: u64 = 5;
+/// The same for a check. One object is read again in this time, too.
+const CHECK_DELAYS: u64 = 3;
+/// Old objects are deleted this often, so no check waits for longer.
+const PRUNE_PERIOD_MS: u64 = 3_600_000;
+/// The first pause when something is absent that may be there in a moment, or a check has failed.
+const RETRY_MS: u64 = 500;
+
+/// What is wrong with the archive, as far as this node has seen.
+#[derive(Clone, Default, Debug)]
+pub struct Verdict {
+    /// The numbers of the stretches in which the shard has another log than this node's.
+    pub rivals: Vec<u64>,
+    /// Shards with slots of which this node sees nothing in the storage. For a replica that is its own, also
+    /// when nothing has changed there for minutes.
+    pub absent: Vec<ShardId>,
+    /// What the newest moment may lack, until that is mended and checked.
+    pub damage: Option<String>,
+    /// The master is checking or mending that, and will get done without help.
+    pub is_mending: bool,
+    /// Moments before this time are lost that `archive-keep` promises, ms since 1970.
+    pub lost_until_ms: Option<u64>,
+    /// Why the last check has failed.
+    pub error: Option<String>,
+    /// When the last check ended, ms since 1970; 0 before the first.
+    pub checked_ms: u64,
+    /// A repair has been asked for, and is not over.
+    pub is_repairing: bool,
+    /// What the last repair has done, in sentences.
+    pub repaired: Vec<String>,
+}
+
+/// The state of one uploader's looks and checks. Times are on the monotonic clock.
+#[derive(Default)]
+pub(super) struct Checks {
+    pub(super) verdict: Verdict,
+    pub(super) next_look_ms: u64,
+    /// The pause before the last look, while something is absent.
+    absent_pause_ms: u64,
+    next_check_ms: u64,
+    /// A check is running, and whether it is still about the master's stretch and index.
+    running: Option<bool>,
+    findings: Option<Findings>,
+    /// The next check is the one of a repair that reads everything.
+    reads_all: bool,
+    memory: Memory,
+    /// Up to which time, and which count of uploaded bytes, reading has been credited.
+    credited: Option<(u64, u64)>,
+    /// When old objects were deleted last, by the wall clock, and with which `archive-keep`.
+    pruned: Option<(u64, Option<u64>)>,
+    /// Log that is to be uploaded again.
+    holes: Vec<(Lsn, Lsn)>,
+}
+
+impl Checks {
+    /// Forgets what was found about a stretch. A repair goes on in the next one.
+    pub(super) fn reset(&mut self) {
+        let Verdict { is_repairing, repaired, .. } = std::mem::take(&mut self.verdict);
+        *self = Self {
+            verdict: Verdict { is_repairing, repaired, ..Verdict::default() },
+            running: self.running.map(|_| false),
+            reads_all: is_repairing,
+            memory: Memory { turn: random::seed() >> 32, ..Memory::default() },
+            ..Self::default()
+        };
+    }
+
+    pub(super) fn begin_repair(&mut self) {
+        (self.verdict.is_repairing, self.verdict.repaired) = (true, Vec::new());
+        (self.reads_all, self.next_check_ms) = (true, 0);
+    }
+
+    /// Notes which shards are absent. Returns the pause until the next look, which begins short while
+    /// something `is_awaited`, and grows up to `period_ms`.
+    pub(super) fn note_absent(&mut self, absent: Vec<ShardId>, is_awaited: bool, period_ms: u64) -> u64 {
+        self.verdict.absent = absent;
+        self.absent_pause_ms = match is_awaited {
+            true => (self.absent_pause_ms + self.absent_pause_ms / 4).max(RETRY_MS).min(period_ms),
+            false => 0,
+        };
+        if is_awaited { self.absent_pause_ms } else { period_ms }
+    }
+
+    pub(super) fn look_if_due(&mut self, step: &Step<'_>, leading: &mut Leading, role: &Role) -> Result<()> {
+        if step.settings.is_backup || clock::monotonic_ms() < self.next_look_ms {
+            return Ok(());
+        }
+        let (id, objects) = (leading.id, step.objects);
+        let completes = objects.list(&names::complete_folder(id.cluster), "")?;
+        let seen: Vec<ShardId> =
+            completes.iter().filter_map(|object| Some(names::parse(&object.name)?.0.shard)).collect();
+        let absent: Vec<ShardId> =
+            role.shards.iter().copied().filter(|shard| *shard != id.shard && !seen.contains(shard)).collect();
+        let mut stretches = ShardListing::of_completes(objects, &completes, id.shard)?.stretches;
+        stretch::describe(&mut stretches, [(id, leading.complete.clone())].into());
+        let tops: Vec<u64> = heads(&stretches).iter().map(|head| head.id.number).collect();
+        let is_new = |number: &&u64| **number != id.number && !self.verdict.rivals.contains(number);
+        let rivals: Vec<u64> = tops.iter().filter(is_new).copied().collect();
+        if !rivals.is_empty() || !tops.contains(&id.number) {
+            self.verdict.rivals.extend(rivals);
+            (self.verdict.is_mending, self.next_check_ms) = (true, 0);
+            self.running = self.running.map(|_| false);
+        }
+        let mut listed = Vec::new();
+        if let Some((name, index)) = leading.index.as_ref().filter(|_| self.verdict.damage.is_none()) {
+            let folder = id.folder();
+            if let Some(oldest) = index.objects.iter().min() {
+                let after = format!("{folder}/images/{:020}", oldest.numbers.0);
+                listed = objects.list(&format!("{folder}/images"), &after)?;
+            }
+            if name.from < leading.archived {
+                let epoch = epoch_before(&step.store.log().epoch_history(), name.from);
+                let after = format!("{folder}/log/{:020}-{:020}", epoch.0, name.from.0);
+                listed.extend(objects.list(&format!("{folder}/log"), &after)?);
+            }
+            let stretch = stretch::of_listing(&listed)
+                .pop()
+                .unwrap_or_else(|| stretch::Stretch { id, ..Default::default() });
+            let is_there = objects.read(&id.name(Object::Index(*name)), Some(0..1));
+            let whole = is_there
+                .and_then(|_| stretch.check_images(index))
+                .and_then(|()| stretch.between(name.from, leading.archived));
+            match whole {
+                Err(error @ crate::ArchiveError::Damaged { .. }) => leading.doubt = Some(error.to_string()),
+                whole => drop(whole?),
+            }
+        }
+        let requests = 3 + (listed.len() / NAMES_PER_REQUEST) as u64;
+        let (period_ms, is_awaited) = (step.settings.delay_ms * LOOK_DELAYS * requests, !absent.is_empty());
+        self.next_look_ms = clock::monotonic_ms() + self.note_absent(absent, is_awaited, period_ms);
+        self.note_doubt(leading);
+        Ok(())
+    }
+
+    /// Has a doubt checked at once. A check that is running may have listed before its cause.
+    pub(super) fn note_doubt(&mut self, leading: &mut Leading) {
+        if let Some(doubt) = leading.doubt.take() {
+            self.verdict.damage.get_or_insert(doubt);
+            (self.verdict.is_mending, self.next_check_ms) = (true, 0);
+            self.running = self.running.map(|_| false);
+        }
+    }
+
+    pub(super) fn next(
+        &mut self,
+        objects: &Arc<dyn Objects>,
+        store: &Store,
+        leading: &Leading,
+        uploaded_bytes: u64,
+        settings: Settings,
+    ) -> Option<Check> {
+        let (now_ms, wall_ms) = (clock::monotonic_ms(), clock::wall_clock_ms());
+        let prunes = self.pruned.is_none_or(|(at_ms, keep_ms)| {
+            wall_ms.abs_diff(at_ms) >= PRUNE_PERIOD_MS || keep_ms != settings.keep_ms
+        });
+        // Readers must know of a shorter `archive-keep` before objects are deleted by it.
+        let is_busy = self.running.is_some()
+            || self.findings.is_some()
+            || !self.holes.is_empty()
+            || leading.needs_index
+            || leading.has_news
+            || leading.complete.keep_ms != settings.keep_ms
+            || leading.ended.is_some();
+        let (name, index) = leading.index.as_ref().filter(|_| !is_busy && !settings.is_backup)?;
+        if now_ms < self.next_check_ms && !prunes {
+            return None;
+        }
+        if prunes {
+            self.pruned = Some((wall_ms, settings.keep_ms));
+        }
+        let unit_ms = (settings.delay_ms * CHECK_DELAYS).max(1);
+        let (since_ms, since_bytes) = *self.credited.get_or_insert((now_ms, uploaded_bytes));
+        let units = (now_ms - since_ms) / unit_ms;
+        self.credited = Some((since_ms + units * unit_ms, uploaded_bytes));
+        let requests = units.min(PRUNE_PERIOD_MS.div_ceil(unit_ms)) * settings.reading;
+        // Bytes that were not used are not saved up.
+        let bytes = (requests << 20) + (uploaded_bytes - since_bytes) / 4;
+        (self.memory.requests, self.memory.bytes) = (requests, self.memory.bytes.min(0) + bytes as i64);
+        self.running = Some(true);
+        Some(Check {
+            objects: objects.clone(),
+            own: leading.id,
+            complete: leading.complete.clone(),
+            archived: leading.archived,
+            history: store.log().epoch_history(),
+            index: (*name, index.objects.clone()),
+            now_ms: wall_ms,
+            prunes,
+            is_repair: std::mem::take(&mut self.reads_all),
+            memory: self.memory.clone(),
+        })
+    }
+
+    pub(super) fn take(&mut self, findings: Result<Findings>) {
+        let is_current = self.running.take() == Some(true);
+        self.verdict.error = findings.as_ref().err().map(ToString::to_string);
+        match findings {
+            Ok(findings) if is_current => self.findings = Some(findings),
+            unused => {
+                self.reads_all = self.verdict.is_repairing;
+                if unused.is_err() {
+                    self.next_check_ms = clock::monotonic_ms() + 10 * RETRY_MS;
+                }
+            }
+        }
+    }
+
+    /// Acts on the findings of the last check. The node must have been seen to lead since.
+    pub(super) fn act(
+        &mut self,
+        step: &mut Step<'_>,
+        leading: &mut Leading,
+        pass: &mut Option<Pass>,
+        role: &Role,
+    ) {
+        let Some(mut found) = self.findings.take() else { return };
+        self.memory = std::mem::take(&mut found.memory);
+        let (before, verdict) = (leading.complete.clone(), &mut self.verdict);
+        let complete = &mut leading.complete;
+        if found.pruned.deleted > 0 {
+            tracing::info!(
+                deleted = found.pruned.deleted,
+                restorable_from_ms = found.restorable_from_ms,
+                "objects older than archive-keep were deleted from the archive"
+            );
+            complete.given_up_ms = complete.given_up_ms.max(found.pruned.horizon_ms);
+        }
+        complete.garbled = std::mem::take(&mut found.garbled);
+        complete.succeeds.retain(|tip| found.others.iter().any(|other| other.number == tip.number));
+        // Without slots it has no lease, and so may have a successor.
+        if found.is_succeeded && !role.slots.is_empty() {
+            complete.claim.turn = complete.claim.turn.saturating_add(1);
+        }
+        if found.is_repair {
+            verdict.repaired.extend(complete.garbled.iter().map(|name| format!("{name} is garbled")));
+            for number in found.rivals.drain(..) {
+                verdict
+                    .repaired
+                    .push(format!("the stretch {number} has another log; this node's counts now"));
+            }
+            found.others.iter().for_each(|tip| timeline::note(&mut complete.succeeds, *tip));
+        }
+        verdict.rivals = std::mem::take(&mut found.rivals);
+        if found.has_foreign_log {
+            leading.ended = Some(Ended::Overwritten);
+        }
+        let first_lsn = step.store.log().first_lsn();
+        self.holes = found.holes.iter().copied().filter(|(from, _)| *from >= first_lsn).collect();
+        let refills =
+            self.holes.first().map(|(from, end)| format!("the log from LSN {from} to {end} is missing"));
+        if let Some(damage) = found.damage.as_ref().or(refills.as_ref()) {
+            tracing::error!(damage, "the archive lacks something; this master uploads it afresh");
+            verdict.repaired.extend(verdict.is_repairing.then(|| format!("{damage}: uploaded afresh")));
+        }
+        if let Some((_, index)) = leading.index.as_mut().filter(|_| found.damage.is_some()) {
+            let is_lost = |object: usize| found.lost_images.contains(&index.objects[object]);
+            index.rows.retain(|row| !row.parts.iter().any(|part| is_lost(part.object)));
+            // A running pass may have taken over these rows.
+            (leading.needs_index, *pass) = (true, None);
+        }
+        verdict.is_mending =
+            found.damage.is_some() || refills.is_some() || found.is_succeeded && !role.slots.is_empty();
+        let unreadable = found.unreadable.first().map(|name| format!("{name} is garbled"));
+        verdict.damage = found.damage.or(refills).or(unreadable);
+        if !verdict.is_mending {
+            step.progress.restorable_from_ms = found.restorable_from_ms.or(step.progress.restorable_from_ms);
+            verdict.lost_until_ms = found.lost_until_ms;
+            if verdict.is_repairing && !self.reads_all {
+                complete.given_up_ms = complete.given_up_ms.max(verdict.lost_until_ms.unwrap_or_default());
+            }
+        }
+        leading.has_news |= *complete != before;
+        verdict.checked_ms = clock::wall_clock_ms();
+        // A repair ends with a check that has nothing to change.
+        let is_at_rest = !verdict.is_mending && !leading.has_news && !self.reads_all;
+        if verdict.is_repairing && verdict.lost_until_ms.is_some() && !verdict.is_mending && !self.reads_all {
+            verdict.repaired.push("older moments are lost, and are no longer reported".to_owned());
+        }
+        verdict.is_repairing &= !is_at_rest;
+        let requests = 2 + (found.listed / NAMES_PER_REQUEST) as u64;
+        let pause_ms = (step.settings.delay_ms * CHECK_DELAYS * requests).min(PRUNE_PERIOD_MS);
+        self.next_check_ms =
+            if verdict.is_mending || verdict.is_repairing { 0 } else { clock::monotonic_ms() + pause_ms };
+    }
+
+    /// Uploads one piece of missing log again. Returns whether there was one.
+    pub(super) fn refill(&mut self, step: &mut Step<'_>, leading: &mut Leading) -> Result<bool> {
+        self.holes.retain(|(from, end)| from < end && *from >= step.store.log().first_lsn());
+        let Some((from, end)) = self.holes.last_mut() else { return Ok(false) };
+        step.check_claim(leading)?;
+        if let Some(name) = step.upload_piece(leading, *from, *end)? {
+            *from = name.end;
+            leading.has_news |= leading.complete.garbled.remove(&leading.id.name(Object::Log(name)));
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,83 @@
+//! `holdfast archive repair`: each master reads all that the archive has of its shard, and mends it. The work
+//! is the masters', so this program needs no access to the storage.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use clap::{Args, Subcommand};
+use holdfast_server::time::utc;
+
+use crate::archives::{DEFAULT_NODE, Position};
+use crate::login::Login;
+use crate::mark::connect_to_masters;
+use crate::nodes::NodeClient;
+use crate::print::print_line;
+
+/// For so long a master may have an error, or not lead. It retries every few seconds.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+/// Arguments of `holdfast archive`.
+#[derive(Args)]
+pub struct ArchiveArguments {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Subcommand)]
+enum Action {
+    /// Read every object, and upload afresh what is missing or garbled. Of two timelines, this cluster's is
+    /// chosen. Moments that cannot be mended are named once, and no longer reported
+    Repair {
+        /// Any node of the cluster, or a lone node
+        #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_NODE)]
+        node: String,
+        #[command(flatten)]
+        login: Login,
+    },
+}
+
+/// Has all masters repair, and waits for them. They go on if this program is ended.
+///
+/// # Errors
+/// When a master has no archive, or its archive is not `ok` afterwards.
+pub fn archive(arguments: &ArchiveArguments) -> Result<()> {
+    let Action::Repair { node, login } = &arguments.action;
+    let mut masters = connect_to_masters(node, login)?;
+    for master in &mut masters {
+        let has_archive = !Position::ask(master, "POSITION")?.text("url").is_empty();
+        ensure!(has_archive, "{} has no archive: see `archive` in docs/backup.md", master.address);
+    }
+    masters.iter_mut().try_for_each(|master| Position::ask(master, "REPAIR").map(drop))?;
+    let troubles: Vec<String> = masters
+        .iter_mut()
+        .filter_map(|master| wait(master).err())
+        .map(|error| format!("{error:#}"))
+        .collect();
+    ensure!(troubles.is_empty(), "the archive is not repaired\n{}", troubles.join("\n"));
+    Ok(())
+}
+
+/// Reading takes as long as the archive is large, so only trouble has a time limit.
+fn wait(master: &mut NodeClient) -> Result<()> {
+    let mut was_well = Instant::now();
+    loop {
+        let (now, address) = (Position::ask(master, "POSITION")?, &master.address);
+        let (is_repairing, leads) = (now.number("repairing") == 1, now.number("leads") == 1);
+        if !is_repairing && leads && now.text("state") == "ok" {
+            now.text("repaired").lines().for_each(|line| print_line(format!("{address}: {line}")));
+            let since = utc(now.number("restorable_from_ms"));
+            print_line(format!(
+                "{address}: all objects were read; every moment since {since} can be restored"
+            ));
+            return Ok(());
+        }
+        if is_repairing && leads && now.text("error").is_empty() {
+            was_well = Instant::now();
+        }
+        if was_well.elapsed() > PATIENCE {
+            ensure!(leads, "{address} does not lead its shard any more: run this again");
+            anyhow::bail!("{address}: {}: {}", now.text("state"), now.text("trouble"));
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}

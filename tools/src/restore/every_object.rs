@@ -1,0 +1,47 @@
+//! What `--verify` checks besides the moment that it restores: all objects, older moments, and marks.
+
+use anyhow::{Result, ensure};
+use holdfast_archive::catalog::Catalog;
+use holdfast_server::time::utc;
+use holdfast_storage::platform::clock::wall_clock_ms;
+
+use crate::archives::short;
+use crate::print::{counted, print_line};
+use crate::progress::new_bar;
+
+/// So many faults are shown.
+const FAULTS_SHOWN: usize = 20;
+
+/// Reads every object, and says which moments are whole.
+pub(super) fn verify(catalog: &Catalog) -> Result<()> {
+    let bar = new_bar(catalog.stretches.iter().map(|stretch| stretch.bytes).sum());
+    let verified = holdfast_archive::verify::verify(catalog, wall_clock_ms(), &mut |bytes| bar.inc(bytes));
+    bar.finish_and_clear();
+    let verified = verified?;
+    for (shard, first_ms, last_ms) in &verified.whole {
+        let (shard, first, last) = (short(*shard), utc(*first_ms), utc(*last_ms));
+        print_line(format!("shard {shard}: the objects of every moment from {first} to {last} are sound"));
+    }
+    for stretch in catalog.stretches.iter().filter(|stretch| stretch.is_overruled) {
+        print_line(format!("left out: {}, a timeline that was not chosen", stretch.id.folder()));
+    }
+    let heads = catalog.shards().into_keys().flat_map(|shard| catalog.heads(shard));
+    for name in heads.flat_map(|head| &head.complete).flat_map(|complete| &complete.garbled) {
+        print_line(format!("left out: {name}, which a master has found garbled"));
+    }
+    let garbled = verified.garbled.iter().map(|(object, what)| format!("{object}: {what}"));
+    let lost = verified.lost.iter().map(|(shard, until_ms)| {
+        format!("moments of the shard {} before {} cannot be restored", short(*shard), utc(*until_ms))
+    });
+    let marks = verified.lost_marks.iter().map(|(name, why)| {
+        format!("the mark {name} cannot be restored ({why}); delete {}/marks/{name}", catalog.cluster)
+    });
+    let faults: Vec<String> = lost.chain(marks).chain(garbled).collect();
+    ensure!(
+        faults.is_empty(),
+        "the archive is damaged, {}:\n  {}\nPut sound objects back if you can. `holdfast archive repair` has the masters mend what they can, and accepts the rest",
+        counted(faults.len() as u64, "fault"),
+        faults[..faults.len().min(FAULTS_SHOWN)].join("\n  ")
+    );
+    Ok(())
+}
