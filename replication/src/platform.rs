@@ -7,6 +7,8 @@ mod real;
 /// Sockets and tasks of a simulation.
 #[cfg(feature = "simulation")]
 mod simulated;
+/// The runtime of openraft, on either of them.
+mod raft_runtime;
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -18,6 +20,7 @@ use ring::signature::Ed25519KeyPair;
 pub use holdfast_storage::platform::clock::{monotonic_ns, wall_clock_ms};
 pub use holdfast_storage::platform::locks::LongMutex;
 pub use holdfast_storage::platform::{probe, random, sabotage, threads};
+pub use raft_runtime::RaftRuntime;
 #[cfg(not(feature = "simulation"))]
 pub use real::*;
 #[cfg(feature = "simulation")]

@@ -110,7 +110,9 @@ pub async fn take_last_checkpoint(node: &Node) {
             Ok(Err(PassError::Running)) => platform::sleep_ms(CHECK_PERIOD_MS).await,
             // This is usual when the other members of the shard stop, too. If the disk is the reason, the
             // stop reports that when it syncs the log.
-            Ok(Err(why @ (PassError::LogNotSafe { .. } | PassError::Incomplete))) => {
+            Ok(Err(
+                why @ (PassError::LogNotSafe { .. } | PassError::MasterChanges | PassError::Incomplete),
+            )) => {
                 tracing::info!(%why, "no checkpoint at the stop; the next start reads more of the log");
                 return;
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_storage::checkpoint::pass::PassError;
 use holdfast_storage::expiry;
 use holdfast_storage::keyspace::ExpiredFields;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
@@ -265,12 +266,16 @@ fn close_idle_clients(node: &Node) {
 pub async fn take_checkpoints(node: Arc<Node>, mut wanted: UnboundedReceiver<&'static str>) {
     while let Some(reason) = wanted.recv().await {
         while wanted.try_recv().is_ok() {}
-        match node.checkpoint().await {
-            Ok(_) => {}
-            Err(error) if !node.store.is_complete() => tracing::info!(reason, %error, "no checkpoint now"),
-            Err(error) => {
-                tracing::error!(reason, %error, "the checkpoint failed; the log keeps everything, so nothing is lost");
+        let store = node.store.clone();
+        let error = match platform::spawn_blocking(move || store.checkpoint()).await {
+            Ok(Ok(_)) => continue,
+            Ok(Err(why)) if matches!(why, PassError::MasterChanges) || !node.store.is_complete() => {
+                tracing::info!(reason, %why, "no checkpoint now");
+                continue;
             }
-        }
+            Ok(Err(error)) => error.to_string(),
+            Err(error) => error.to_string(),
+        };
+        tracing::error!(reason, %error, "the checkpoint failed; the log keeps everything, so nothing is lost");
     }
 }

@@ -1,6 +1,8 @@
 //! Checks that a client's user may run a command, or log in. What is refused is counted, logged, and noted
 //! for ACL LOG.
 
+use holdfast_cluster::view::DownReason;
+
 use crate::client_line::{CallingClient, describe};
 use crate::command_table::arguments::is;
 use crate::command_table::errors::{CommandError, CommandResult};
@@ -38,10 +40,22 @@ pub fn check(node: &Node, session: &Session, subject: &Subject<'_>, place: Place
         return Err(refuse(node, session, subject, denial, place));
     }
     if login.is_in_doubt && !may_run_in_doubt(node, session, subject) {
-        let text = "CLUSTERDOWN Most voters do not answer this node, so it cannot tell whether your rights have changed";
-        return Err(CommandError::Text(text.into()));
+        return Err(CommandError::Text(why_in_doubt(node).into()));
     }
     Ok(())
+}
+
+/// Voters that answer confirm nothing to a node whose start is not recorded, and that takes a leader.
+#[cold]
+fn why_in_doubt(node: &Node) -> &'static str {
+    match node.cluster.as_ref().and_then(|cluster| cluster.view().routes.down) {
+        Some(DownReason::Minority) => {
+            "CLUSTERDOWN Most voters do not answer this node, so it cannot tell whether your rights have changed"
+        }
+        _ => {
+            "CLUSTERDOWN This node cannot tell yet whether your rights have changed. It waits for the metadata group, which may be electing a leader"
+        }
+    }
 }
 
 /// A node that is cut off serves no data. But operators must be able to look at it, and to mend it from its

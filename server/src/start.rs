@@ -201,6 +201,7 @@ fn open_store(
 pub(crate) fn store_config(config: &Config) -> StoreConfig {
     StoreConfig {
         log: LogConfig {
+            measures_slow_disk: true,
             segment_size: config.wal_segment_size,
             fsync: config.fsync_policy(),
             ..LogConfig::default()

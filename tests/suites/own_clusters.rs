@@ -13,5 +13,6 @@ mod cluster_recover;
 mod half_dead_machines;
 mod locks;
 mod pairs_of_failures;
+mod slow_machines;
 mod unclean_failover;
 mod users;

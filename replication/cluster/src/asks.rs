@@ -173,7 +173,7 @@ impl fmt::Display for AskError {
                 others.iter().try_for_each(|voter| write!(f, ", {voter}"))
             }
             Self::UsersNotConfirmed => f.write_str(
-                "CLUSTERDOWN The users are changed, but most voters do not answer this node: some nodes may still go by the old rules",
+                "CLUSTERDOWN The users are changed, but not all nodes have confirmed it in time: some nodes may still go by the old rules",
             ),
             Self::Failed(why) => write!(f, "ERR {why}"),
         }

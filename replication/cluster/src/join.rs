@@ -11,8 +11,10 @@ use crate::change::{NodeRecord, Refusal};
 use crate::message::JoinRequest;
 use crate::registry::Registry;
 
-/// A meeting is tried for the node timeout, but at least for this long.
-const MEET_MS_MIN: u64 = 5000;
+/// A node that cannot be reached is tried for the node timeout, but at least for this long.
+const UNREACHED_MS_MIN: u64 = 5000;
+/// The same while nothing has failed. The other node may be slow, and a join takes a dozen syncs.
+const MEET_MS_MIN: u64 = 50_000;
 /// An unanswered Meet is repeated after this time.
 const REPEAT_MEET_MS: u64 = 500;
 /// After a failure to join the cluster that admitted this node, it is tried again after this time.
@@ -149,8 +151,10 @@ impl Joining {
     /// reached, if it could not.
     pub fn expired(&mut self, now_ms: u64, timeout_ms: u64) -> Vec<(Target, Option<Refusal>)> {
         let limit_ms = timeout_ms.max(MEET_MS_MIN);
-        let is_over =
-            |m: &mut Meeting| m.sent_ms.is_some_and(|(first, _)| now_ms.saturating_sub(first) >= limit_ms);
+        let is_over = |m: &mut Meeting| {
+            let limit_ms = if m.last_error.is_some() { timeout_ms.max(UNREACHED_MS_MIN) } else { limit_ms };
+            m.sent_ms.is_some_and(|(first, _)| now_ms.saturating_sub(first) >= limit_ms)
+        };
         let over = self.meetings.extract_if(.., is_over);
         let over = over.map(|meeting| (meeting.target, meeting.last_error.map(Refusal::NotReached)));
         let admission = self.admission.take_if(|at| now_ms.saturating_sub(at.since_ms) >= limit_ms);

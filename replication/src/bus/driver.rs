@@ -171,6 +171,7 @@ impl Driver {
             );
         }
         self.next_tick_ms = now_ms + TICK_MS;
+        self.group.note_shard_syncs(self.store.log().slow_sync_ms());
         self.feed(Input::HoldsKeys(self.store.slots().key_count() > 0)).await;
         self.feed_positions().await;
         self.feed(Input::CanVote(self.can_vote())).await;

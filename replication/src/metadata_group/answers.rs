@@ -57,6 +57,7 @@ async fn answer_in(run: &Run, question: Question) -> Answer {
     match question {
         Question::Append(request) => {
             let leader = request.vote.leader_id().voted_for();
+            run.note_committed(request.leader_commit);
             let answer = run.raft.append_entries(request).await;
             if answer.as_ref().is_ok_and(|answer| !matches!(answer, AppendEntriesResponse::HigherVote(_))) {
                 run.leader_watch.note_message(leader);
@@ -79,7 +80,8 @@ async fn answer_in(run: &Run, question: Question) -> Answer {
         }
         Question::MayStand => {
             let lives = run.leader_watch.may_have_leader(&run.raft.metrics().borrow(), run.settings);
-            Answer::MayStand(!lives || run.has_hanging_disk())
+            // While the disk is busy, a leader's entries or another candidate's vote may be on their way to it.
+            Answer::MayStand(!lives && !run.store.disk().is_busy() || run.has_hanging_disk())
         }
         Question::NewestRules => Answer::NewestRules(NEWEST_RULES),
         Question::WasForgotten { node, version } => {

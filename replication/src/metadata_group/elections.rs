@@ -15,6 +15,7 @@ use openraft::Raft;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
+use super::disk_time::DiskTime;
 use super::network::{MemberClient, MemberClients};
 use super::raft_state::Metrics;
 use super::settings::Settings;
@@ -34,11 +35,18 @@ const LATE_MESSAGES_MS: u64 = 500;
 /// the longest.
 const CANDIDATE_MS: u64 = 300;
 const CANDIDATE_MS_MAX: u64 = 3000;
+/// A candidate gets the time of this many syncs more: of the voter's vote, of its own first entry, and one to
+/// spare.
+const CANDIDATE_SYNCS: u64 = 3;
 
-/// When this node last heard from a leader, and whether that leader's process has ended. The second part says
-/// that most voters do not answer this node.
+/// When this node last heard from a leader, and whether that leader's process has ended.
 #[derive(Clone, Default)]
-pub struct LeaderWatch(Arc<Mutex<LastLeader>>, Arc<AtomicBool>);
+pub struct LeaderWatch {
+    last: Arc<Mutex<LastLeader>>,
+    /// Most voters do not answer this node.
+    is_cut_off: Arc<AtomicBool>,
+    disk: DiskTime,
+}
 
 #[derive(Default)]
 struct LastLeader {
@@ -55,15 +63,15 @@ struct LastLeader {
 
 impl LeaderWatch {
     /// As after a start: a leader gets time to make itself heard.
-    pub fn now() -> Self {
-        let leader_watch = Self::default();
-        leader_watch.0.lock().heard_ms = platform::now_ms();
+    pub fn now(disk: DiskTime) -> Self {
+        let leader_watch = Self { disk, ..Self::default() };
+        leader_watch.last.lock().heard_ms = platform::now_ms();
         leader_watch
     }
 
     /// Notes a message from this leader.
     pub fn note_message(&self, leader: Option<u64>) {
-        let (mut last, now_ms) = (self.0.lock(), platform::now_ms());
+        let (mut last, now_ms) = (self.last.lock(), platform::now_ms());
         if last.has_ended && last.id == leader && now_ms < last.ended_ms + LATE_MESSAGES_MS {
             return;
         }
@@ -72,7 +80,7 @@ impl LeaderWatch {
 
     /// Notes that the host of this member refuses connections.
     pub fn note_ended(&self, member: u64) {
-        let mut last = self.0.lock();
+        let mut last = self.last.lock();
         if last.id == Some(member) && !last.has_ended {
             (last.has_ended, last.ended_ms) = (true, platform::now_ms());
         }
@@ -80,22 +88,30 @@ impl LeaderWatch {
 
     /// Notes whether most voters do not answer this node's gossip.
     pub fn set_cut_off(&self, is_cut_off: bool) {
-        self.1.store(is_cut_off, Ordering::Relaxed);
+        self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
     }
 
     /// Whether this node may lead.
     pub fn may_lead(&self) -> bool {
-        !self.1.load(Ordering::Relaxed)
+        !self.is_cut_off.load(Ordering::Relaxed)
     }
 
     /// Notes that this node has voted for a candidate.
     pub fn note_vote(&self) {
-        self.0.lock().voted_until_ms = platform::now_ms() + CANDIDATE_MS;
+        self.last.lock().voted_until_ms =
+            platform::now_ms() + CANDIDATE_MS + CANDIDATE_SYNCS * self.disk.sync_ms();
+    }
+
+    /// Notes that this node stands for election: it gets the time that the disks need.
+    fn note_own_vote(&self) {
+        let mut last = self.last.lock();
+        last.voted_until_ms =
+            last.voted_until_ms.max(platform::now_ms() + CANDIDATE_SYNCS * self.disk.sync_ms());
     }
 
     /// Notes that this node has refused a candidate its vote.
     pub fn note_refusal(&self, term: u64) {
-        let mut last = self.0.lock();
+        let mut last = self.last.lock();
         last.refused_term = last.refused_term.max(term);
     }
 
@@ -103,29 +119,30 @@ impl LeaderWatch {
     /// is too short without taking over its term. One term on, this node would only draw level with that
     /// candidate, and lose to it if it has the higher id: again and again, while neither can win.
     fn terms_to_advance(&self, term: u64) -> u64 {
-        if self.0.lock().refused_term > term { 2 } else { 1 }
+        if self.last.lock().refused_term > term { 2 } else { 1 }
     }
 
     /// The last leader, if its process has ended.
     fn ended_leader(&self) -> Option<u64> {
-        let last = self.0.lock();
+        let last = self.last.lock();
         last.id.filter(|_| last.has_ended)
     }
 
     /// Whether the last leader has been silent for this time, and no other candidate has this node's vote.
     fn is_vacant_since(&self, silent_ms: u64) -> bool {
-        let (last, now_ms) = (self.0.lock(), platform::now_ms());
+        let (last, now_ms) = (self.last.lock(), platform::now_ms());
         now_ms >= last.voted_until_ms && now_ms.saturating_sub(last.heard_ms) >= silent_ms
     }
 
     /// Whether there may be a leader, as far as this node knows: it leads with a majority itself, or has
     /// heard from a leader lately.
     pub fn may_have_leader(&self, metrics: &Metrics, settings: Settings) -> bool {
+        let slow_ms = Settings::slow_silence_ms(&self.disk);
         if metrics.current_leader == Some(metrics.id) {
-            return metrics.millis_since_quorum_ack.is_some_and(|ms| ms < settings.lease_ms());
+            return metrics.millis_since_quorum_ack.is_some_and(|ms| ms < settings.lease_ms() + slow_ms);
         }
-        let last = self.0.lock();
-        !last.has_ended && platform::now_ms() < last.heard_ms + settings.patience_ms()
+        let last = self.last.lock();
+        !last.has_ended && platform::now_ms() < last.heard_ms + settings.patience_ms() + slow_ms
     }
 }
 
@@ -154,11 +171,13 @@ pub async fn follow(
             candidate_ms = CANDIDATE_MS;
         }
         let votes = now.membership_config.membership().voter_ids().any(|id| id == now.id);
-        if !leads
-            && votes
+        if votes
             && may_lead
             && is_due(&leader_watch, &now, settings)
-            && majority_agrees(&now, &clients, settings).await
+            && majority_agrees(&now, &clients, || {
+                leader_watch.may_lead() && is_due(&leader_watch, &metrics.borrow(), settings)
+            })
+            .await
         {
             for _ in 0..leader_watch.terms_to_advance(now.current_term) {
                 if raft.trigger().elect().await.is_err() {
@@ -166,6 +185,12 @@ pub async fn follow(
                 }
             }
             platform::sleep_ms(candidate_ms + fastrand::u64(..candidate_ms)).await;
+            // It asks for votes only when its own is on its disk.
+            let disk = &leader_watch.disk;
+            while disk.is_busy() {
+                platform::sleep_ms(TURN_LOOK_MS).await;
+            }
+            leader_watch.note_own_vote();
             candidate_ms = (candidate_ms * 2).min(CANDIDATE_MS_MAX);
         } else {
             let look_ms = (settings.heartbeat_ms() / 2).min(LOOK_MS_MAX);
@@ -177,11 +202,15 @@ pub async fn follow(
 
 /// Whether the last leader has been silent for so long that it is this node's turn to stand for election.
 fn is_due(leader_watch: &LeaderWatch, metrics: &Metrics, settings: Settings) -> bool {
+    // Raft may be storing a leader's entries, or a vote.
+    if metrics.current_leader == Some(metrics.id) || leader_watch.disk.is_busy() {
+        return false;
+    }
     let ended_leader = leader_watch.ended_leader();
     let (silent_ms, turn_ms) = match ended_leader {
         // Raft's members vote for no other leader before that.
         Some(_) => (settings.raft_lease_ms(), TURN_MS),
-        None => (settings.patience_ms(), settings.turn_ms()),
+        None => (settings.patience_ms() + Settings::slow_silence_ms(&leader_watch.disk), settings.turn_ms()),
     };
     leader_watch.is_vacant_since(silent_ms + turn_ms * turn(metrics, ended_leader))
 }
@@ -192,32 +221,45 @@ fn turn(metrics: &Metrics, ended_leader: Option<u64>) -> u64 {
     voters.filter(|id| Some(*id) != ended_leader && *id < metrics.id).count() as u64
 }
 
-/// Whether a majority of voters, with this node, has heard from no leader lately.
-async fn majority_agrees(metrics: &Metrics, clients: &MemberClients, settings: Settings) -> bool {
+/// Whether a majority of voters, with this node, has heard from no leader lately. Asks each voter until it
+/// agrees, for as long as this node is due to stand: a voter that cannot be reached delays nothing.
+async fn majority_agrees(metrics: &Metrics, clients: &MemberClients, is_due: impl Fn() -> bool) -> bool {
+    let settings = clients.settings;
     let membership = metrics.membership_config.membership();
     let configs = membership.get_joint_config();
     let mut agreeing = BTreeSet::from([metrics.id]);
-    let within = Duration::from_millis(settings.lease_ms() / 2);
+    let within = Duration::from_millis(settings.lease_ms());
     let mut asking = JoinSet::new();
     for voter in membership.voter_ids().filter(|id| *id != metrics.id) {
         let Some(member) = membership.get_node(&voter) else { continue };
         let mut client: MemberClient = clients.client_for(member);
         platform::spawn_in(&mut asking, async move {
-            let answer = client.ask(Question::MayStand, within).await;
-            matches!(answer, Ok(Answer::MayStand(true))).then_some(voter)
+            loop {
+                match client.ask(Question::MayStand, within).await {
+                    Ok(Answer::MayStand(true)) => return voter,
+                    Ok(_) => platform::sleep_ms(TURN_LOOK_MS).await,
+                    Err(_) => platform::sleep_ms(LOOK_MS_MAX).await,
+                }
+            }
         });
     }
     let is_majority = |agreeing: &BTreeSet<u64>| {
         !configs.is_empty()
             && configs.iter().all(|voters| voters.intersection(agreeing).count() * 2 > voters.len())
     };
-    while !is_majority(&agreeing) {
-        match asking.join_next().await {
-            Some(agrees) => agreeing.extend(agrees.ok().flatten()),
-            None => return false,
+    // What a voter has said gets old.
+    let until_ms = platform::now_ms() + settings.connect_ms() + settings.lease_ms();
+    while is_due() && platform::now_ms() < until_ms {
+        if is_majority(&agreeing) {
+            return true;
+        }
+        match platform::within_ms(TURN_LOOK_MS, asking.join_next()).await {
+            Some(Some(agrees)) => agreeing.extend(agrees.ok()),
+            Some(None) => break,
+            None => {}
         }
     }
-    true
+    false
 }
 
 #[cfg(test)]
@@ -226,14 +268,14 @@ mod tests {
 
     #[test]
     fn a_candidate_overtakes_one_that_it_has_refused() {
-        let leader_watch = LeaderWatch::now();
+        let leader_watch = LeaderWatch::now(DiskTime::default());
         leader_watch.note_refusal(8);
         assert_eq!([7, 8].map(|term| leader_watch.terms_to_advance(term)), [2, 1]);
     }
 
     #[test]
     fn late_messages_of_an_ended_leader_are_ignored_and_a_new_leader_counts_at_once() {
-        let leader_watch = LeaderWatch::now();
+        let leader_watch = LeaderWatch::now(DiskTime::default());
         leader_watch.note_message(Some(1));
         leader_watch.note_ended(1);
         leader_watch.note_message(Some(1));

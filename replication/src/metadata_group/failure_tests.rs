@@ -156,6 +156,35 @@ async fn a_member_that_joins_late_gets_a_snapshot_and_keeps_it() {
     wait_until_equal(&[&one, &two]).await;
 }
 
+/// The addresses and starts in an old registry would make it refuse the leader.
+#[tokio::test(flavor = "current_thread")]
+async fn a_member_that_joins_late_publishes_no_registry_of_the_past() {
+    let (one, two) = (fresh(1).await, fresh(2).await);
+    one.found_cluster().await;
+    for _ in 0..150 {
+        one.bump().await.unwrap();
+    }
+    let mut state = two.group.watch();
+    let first = async { state.wait_for(|state| state.registry.is_founded()).await.unwrap().registry.clone() };
+    let (first, ()) = tokio::join!(first, two.join(&one));
+    assert!(first.nodes.contains_key(&two.id()), "it has published version {}", first.version);
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_change_that_is_proposed_again_while_it_is_under_way_gets_one_entry() {
+    let one = fresh(1).await;
+    one.found_cluster().await;
+    let run = one.group.run().unwrap();
+    let before = run.store.entries().len();
+    let durations = holdfast_cluster::durations::Durations { node_timeout_ms: 5000, lease_ms: 900 };
+    let propose = || one.group.propose(Change::ReportDurations { node: one.id(), durations });
+    let outcomes = tokio::join!(propose(), propose(), propose());
+    assert_eq!(outcomes, (Ok(Outcome::Done), Ok(Outcome::Unchanged), Ok(Outcome::Unchanged)));
+    let (once, twice) = tokio::join!(one.bump(), one.bump());
+    assert_ne!(once.unwrap(), twice.unwrap(), "each of these has an effect");
+    assert_eq!(run.store.entries().len(), before + 3);
+}
+
 #[tokio::test(flavor = "current_thread")]
 async fn a_change_is_proposed_elsewhere_when_the_leader_has_left_the_cluster() {
     let (leader, others) = split(group_of(3).await);
@@ -172,8 +201,15 @@ async fn requests_of_another_clusters_member_are_refused() {
     let asked = |cluster| {
         let book = AddressBook::default();
         book.learn([&one.record()]);
-        let (pause, progress) = (Duration::ZERO, MemberProgress::default());
-        let clients = MemberClients { identity: identity(2), book, cluster, pause, progress };
+        let (settings, progress) = (Settings::new(NODE_TIMEOUT_MS), MemberProgress::default());
+        let clients = MemberClients {
+            identity: identity(2),
+            book,
+            cluster,
+            settings,
+            disk: Default::default(),
+            progress,
+        };
         async move {
             clients.client_for(&RaftMember::new(id(1))).ask(Question::MayStand, Duration::from_secs(5)).await
         }

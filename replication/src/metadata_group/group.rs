@@ -23,7 +23,7 @@ use crate::wire::hello::Identity;
 use crate::wire::metadata::{LoggedChange, RaftMember, raft_id};
 
 /// Time limit for the election in a group of one. It takes longer only if the disk hangs.
-const FOUNDING_TIME: Duration = Duration::from_secs(10);
+const FOUNDING_TIME: Duration = Duration::from_secs(60);
 
 struct Shared {
     book: AddressBook,
@@ -180,8 +180,8 @@ impl MetadataGroup {
     }
 
     /// Commits a change through the leader, whichever node that is. Waits for a leader for at most the node
-    /// timeout, and as long again for the commit. When it returns, this node has usually applied the change
-    /// too.
+    /// timeout, and as long again for the commit; longer on a slow disk. When it returns, this node has
+    /// usually applied the change too.
     ///
     /// # Errors
     /// When the change was refused, there is no leader, or the outcome is not known.
@@ -198,9 +198,17 @@ impl MetadataGroup {
         self.run().is_some_and(|run| run.has_leader())
     }
 
-    /// Whether the disk does not answer the group's Raft.
+    /// Whether the disk has not answered the group's Raft for a node timeout. A disk that has only become
+    /// slow does not count: to pass its vote on takes several more syncs.
     pub fn has_hanging_disk(&self) -> bool {
-        self.run().is_some_and(|run| run.has_hanging_disk())
+        self.run().is_some_and(|run| run.is_disk_late_by(run.settings.node_timeout_ms))
+    }
+
+    /// Notes how long syncs of the shard's log take, ms; 0 if they are not slow.
+    pub fn note_shard_syncs(&self, ms: u64) {
+        if let Some(run) = self.run() {
+            run.store.disk().note_shard_syncs(ms);
+        }
     }
 
     /// Notes which registry the sender of a gossip message has. A node that stays behind asks for what it

@@ -22,7 +22,7 @@ use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use holdfast_cluster::{NodeRecord, Registry, RegistryDelta};
 use holdfast_ids::{BootId, ClusterId, Epoch, Lsn, ShardId, SlotId, SlotSequence};
@@ -39,6 +39,7 @@ use openraft::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::disk_time::DiskTime;
 use crate::platform;
 use crate::wire::body::{self, BodyError};
 use crate::wire::metadata::{LoggedChange, PackedRegistry, RaftMember, TypeConfig};
@@ -282,8 +283,7 @@ struct Inner {
     snapshots: tokio::sync::Notify,
     /// Set when a write failed, or when a snapshot that tasks wait for will never come.
     failed: AtomicBool,
-    /// When the write began that is under way, on the monotonic clock; 0 if there is none.
-    writing_since_ms: AtomicU64,
+    disk: DiskTime,
     /// When the newest entry or snapshot that the log held at its opening was written, ms since 1970.
     newest_entry_ms: u64,
 }
@@ -341,7 +341,7 @@ impl LogStore {
             writing: tokio::sync::Mutex::default(),
             snapshots: tokio::sync::Notify::new(),
             failed: AtomicBool::new(false),
-            writing_since_ms: AtomicU64::new(0),
+            disk: DiskTime::default(),
             newest_entry_ms,
         };
         Ok(Self { inner: Arc::new(inner), begun: 0 })
@@ -464,13 +464,9 @@ impl LogStore {
         if steps >= FED_STEPS_MAX { self.rewrite().await } else { Ok(()) }
     }
 
-    /// How long the write that is under way has taken so far, ms. A long time means that the disk hangs or is
-    /// full.
-    pub fn busy_ms(&self) -> u64 {
-        match self.inner.writing_since_ms.load(Ordering::Relaxed) {
-            0 => 0,
-            since_ms => platform::now_ms().saturating_sub(since_ms),
-        }
+    /// The times of this log's disk.
+    pub fn disk(&self) -> &DiskTime {
+        &self.inner.disk
     }
 
     /// Notes that no snapshot will come any more. Tasks that wait for one get an error.
@@ -512,10 +508,9 @@ impl LogStore {
     }
 
     async fn write_locked(&self, records: Vec<Record>, durable: bool) -> io::Result<()> {
-        let since_ms = &self.inner.writing_since_ms;
-        since_ms.store(platform::now_ms().max(1), Ordering::Relaxed);
+        self.inner.disk.begin_write();
         let result = self.append_records(records, durable).await;
-        since_ms.store(0, Ordering::Relaxed);
+        self.inner.disk.end_write(durable);
         result.inspect_err(|_| self.fail())
     }
 
@@ -533,6 +528,9 @@ impl LogStore {
                 wall_clock_ms: platform::wall_clock_ms(),
             };
             encode_record(&mut bytes, &header, &encoded);
+        }
+        if durable {
+            platform::wait_for_simulated_disk(&self.inner.log).await;
         }
         let end = self.inner.log.append(&mut bytes).map_err(io::Error::other)?;
         loop {
@@ -621,7 +619,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
-        self.write(vec![Record::Vote(*vote)], true).await.map_err(write_error)
+        // That the candidate of a stored vote has won may get lost: its next request says it again.
+        let is_new = self.vote().is_none_or(|stored| stored.leader_id != vote.leader_id);
+        self.write(vec![Record::Vote(*vote)], is_new).await.map_err(write_error)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
@@ -629,6 +629,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId<u64>>) -> Result<(), StorageError<u64>> {
+        if self.inner.disk.is_slow() {
+            // The log's thread would sync it, and the next entry would wait for that. It goes with that entry.
+            self.inner.state.lock().apply(Record::Committed(committed));
+            return Ok(());
+        }
         self.write(vec![Record::Committed(committed)], false).await.map_err(write_error)
     }
 
@@ -647,7 +652,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let records = entries.into_iter().map(Record::Entry).collect();
+        let hint = self.inner.disk.is_slow().then(|| Record::Committed(self.inner.state.lock().committed));
+        let records = hint.into_iter().chain(entries.into_iter().map(Record::Entry)).collect();
         let result = self.write(records, true).await;
         let flushed = result.as_ref().copied().map_err(|error| io::Error::other(error.to_string()));
         callback.log_io_completed(flushed);

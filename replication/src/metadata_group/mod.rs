@@ -2,6 +2,8 @@
 //! change means is decided by [`holdfast_cluster::Registry::apply`]. In a large cluster only some nodes are
 //! members of the group; they feed all others. Modules in layer order, lowest first.
 
+/// How long this node's disk takes for a sync.
+pub mod disk_time;
 /// FORMAT: the group's log, votes and snapshots, in a log of their own.
 pub mod log_store;
 /// Why a node has no part in the group, and why a change was not made.
@@ -10,10 +12,10 @@ pub mod error;
 pub mod offline;
 /// Which entries each member has.
 pub mod member_progress;
-/// Sends requests to other members.
-pub mod network;
 /// Raft's intervals and limits.
 pub mod settings;
+/// Sends requests to other members.
+pub mod network;
 /// What Raft reports of its own state.
 pub mod raft_state;
 /// Publishes the group's decisions on this node.
@@ -32,6 +34,8 @@ pub mod rules;
 pub mod elections;
 /// Feeds this node while it is outside the group.
 pub mod feed;
+/// Keeps the leader's queue of changes short.
+pub mod write_queue;
 /// One run of Raft, from its start to its stop.
 pub mod run;
 /// Brings changes to the leader.

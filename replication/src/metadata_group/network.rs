@@ -4,14 +4,16 @@
 use std::time::Duration;
 
 use holdfast_ids::{ClusterId, NodeId};
-use openraft::error::{InstallSnapshotError, RPCError, RaftError, Unreachable};
+use openraft::error::{InstallSnapshotError, NetworkError, RPCError, RaftError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
 
+use super::disk_time::DiskTime;
 use super::member_progress::MemberProgress;
+use super::settings::{LONG_REQUEST_MS, Settings};
 use crate::links::address_book::AddressBook;
 use crate::links::connect::{BusConnection, ConnectError, connect};
 use crate::platform;
@@ -51,51 +53,50 @@ pub enum RequestError {
 
 /// Sends requests to one member.
 pub struct MemberClient {
-    identity: Identity,
-    book: AddressBook,
-    cluster: ClusterId,
+    common: MemberClients,
     target: NodeId,
     connection: Option<BusConnection>,
-    pause: Duration,
-    progress: MemberProgress,
 }
 
 impl MemberClient {
-    /// For requests to `target`, as a member of the group of `cluster`.
-    pub fn new(
-        identity: Identity,
-        book: AddressBook,
-        cluster: ClusterId,
-        target: NodeId,
-        pause: Duration,
-        progress: MemberProgress,
-    ) -> Self {
-        Self { identity, book, cluster, target, connection: None, pause, progress }
+    /// Connects, unless there is a connection. That takes several round trips, so it has a time limit of its
+    /// own.
+    ///
+    /// # Errors
+    /// When the member cannot be reached in time.
+    pub async fn connect(&mut self) -> Result<(), RequestError> {
+        self.connection = Some(self.take_connection().await?);
+        Ok(())
     }
 
-    /// Sends one request and waits for the answer.
+    async fn take_connection(&mut self) -> Result<BusConnection, RequestError> {
+        let MemberClients { identity, book, settings, .. } = &self.common;
+        if let Some(connection) = self.connection.take()
+            && identity.starts.is_present(connection.peer, connection.start)
+        {
+            return Ok(connection);
+        }
+        let address = book.bus_of(self.target).ok_or(RequestError::Unknown(self.target))?;
+        let connecting = connect(identity, address, FrameKind::Metadata, Some(self.target));
+        let connected = platform::within_ms(settings.connect_ms(), connecting).await;
+        Ok(connected.ok_or(RequestError::Slow)??.0)
+    }
+
+    /// Sends one request, and waits for the answer for this time from the moment when there is a connection.
     ///
     /// # Errors
     /// When no answer arrived in time, or the request failed.
     pub async fn ask(&mut self, question: Question, within: Duration) -> Result<Answer, RequestError> {
-        let within_ms = within.as_millis() as u64;
-        platform::within_ms(within_ms, self.ask_untimed(question)).await.ok_or(RequestError::Slow)?
-    }
-
-    async fn ask_untimed(&mut self, question: Question) -> Result<Answer, RequestError> {
         // Taken out, so that a connection that fails, or whose request is dropped because time is up, is not
         // used again.
-        let is_present = |it: &BusConnection| self.identity.starts.is_present(it.peer, it.start);
-        let mut connection = match self.connection.take().filter(is_present) {
-            Some(connection) => connection,
-            None => {
-                let address = self.book.bus_of(self.target).ok_or(RequestError::Unknown(self.target))?;
-                connect(&self.identity, address, FrameKind::Metadata, Some(self.target)).await?.0
-            }
+        let mut connection = self.take_connection().await?;
+        let request = body::encode(&Request { cluster: self.common.cluster, question })?;
+        let talk = async {
+            connection.writer.send(&request).await?;
+            connection.reader.next().await?.ok_or(RequestError::Ended)
         };
-        let request = body::encode(&Request { cluster: self.cluster, question })?;
-        connection.writer.send(&request).await?;
-        let answer = connection.reader.next().await?.ok_or(RequestError::Ended)?;
+        let answer =
+            platform::within_ms(within.as_millis() as u64, talk).await.ok_or(RequestError::Slow)??;
         let answer = body::decode(&answer)?;
         self.connection = Some(connection);
         match answer {
@@ -119,22 +120,25 @@ impl RaftNetwork<TypeConfig> for MemberClient {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, RaftMember, RaftError<u64>>> {
         let (leader, before, committed) = (request.vote, request.prev_log_id, request.leader_commit);
         let last = request.entries.last().map(|entry| entry.log_id);
-        match self.ask(Question::Append(request), option.hard_ttl()).await {
+        let within = Duration::from_millis(self.common.settings.append_ms(&self.common.disk));
+        match self.ask(Question::Append(request), within).await {
             Ok(Answer::Append(response)) => {
                 let member = raft_id(self.target);
-                if self.progress.on_answer(member, leader, before, last, &response) {
+                if self.common.progress.on_answer(member, leader, before, last, &response) {
                     return Err(unreachable(&RequestError::Refused("it has lost its log".into())).into());
                 }
                 if matches!(response, AppendEntriesResponse::Success) {
-                    self.progress.note_committed(member, leader, committed);
+                    self.common.progress.note_committed(member, leader, committed);
                 }
                 Ok(response)
             }
             Ok(other) => Err(unreachable(&wrong_answer(&other)).into()),
+            // Raft tries again without a pause: enough time has passed.
+            Err(error @ RequestError::Slow) => Err(NetworkError::new(&error).into()),
             Err(error) => Err(unreachable(&error).into()),
         }
     }
@@ -142,14 +146,14 @@ impl RaftNetwork<TypeConfig> for MemberClient {
     async fn install_snapshot(
         &mut self,
         request: InstallSnapshotRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, RPCError<u64, RaftMember, RaftError<u64, InstallSnapshotError>>>
     {
         let (leader, upto) = (request.vote, request.meta.last_log_id.filter(|_| request.done));
-        match self.ask(Question::Snapshot(request), option.hard_ttl()).await {
+        match self.ask(Question::Snapshot(request), Duration::from_millis(LONG_REQUEST_MS)).await {
             Ok(Answer::Snapshot(response)) => {
                 if response.vote <= leader {
-                    self.progress.note_entries(raft_id(self.target), leader, upto);
+                    self.common.progress.note_entries(raft_id(self.target), leader, upto);
                 }
                 Ok(response)
             }
@@ -161,9 +165,9 @@ impl RaftNetwork<TypeConfig> for MemberClient {
     async fn vote(
         &mut self,
         request: VoteRequest<u64>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<u64>, RPCError<u64, RaftMember, RaftError<u64>>> {
-        match self.ask(Question::Vote(request), option.hard_ttl()).await {
+        match self.ask(Question::Vote(request), Duration::from_millis(LONG_REQUEST_MS)).await {
             Ok(Answer::Vote(response)) => Ok(response),
             Ok(other) => Err(unreachable(&wrong_answer(&other)).into()),
             Err(error) => Err(unreachable(&error).into()),
@@ -173,7 +177,7 @@ impl RaftNetwork<TypeConfig> for MemberClient {
     fn backoff(&self) -> Backoff {
         // A short pause, so that a node that comes back hears from the leader before it would start an
         // election.
-        Backoff::new(std::iter::repeat(self.pause))
+        Backoff::new(std::iter::repeat(Duration::from_millis(self.common.settings.heartbeat_ms())))
     }
 }
 
@@ -186,8 +190,10 @@ pub struct MemberClients {
     pub book: AddressBook,
     /// The cluster whose group this is.
     pub cluster: ClusterId,
-    /// Pause between two attempts to reach a member that is away.
-    pub pause: Duration,
+    /// The time limits.
+    pub settings: Settings,
+    /// The times of this node's disk. Those of the other members are expected to be alike.
+    pub disk: DiskTime,
     /// Which entries the members have.
     pub progress: MemberProgress,
 }
@@ -195,8 +201,7 @@ pub struct MemberClients {
 impl MemberClients {
     /// A [`MemberClient`] for this member.
     pub fn client_for(&self, member: &RaftMember) -> MemberClient {
-        let Self { identity, book, cluster, pause, progress } = self.clone();
-        MemberClient::new(identity, book, cluster, member.node(), pause, progress)
+        MemberClient { common: self.clone(), target: member.node(), connection: None }
     }
 }
 

@@ -28,19 +28,19 @@ enum Attempt {
     Unknown(String),
 }
 
-/// Proposes a change. Waits for a leader for at most the node timeout, and as long again for the commit.
+/// Proposes a change. Waits for a leader for at most [`Run::commit_ms`], and as long again for the commit.
 ///
 /// # Errors
 /// When the change was refused, there is no leader, or the outcome is not known.
 pub async fn propose(run: &Run, change: Change) -> Result<Outcome, ProposalError> {
     let change = LoggedChange(change);
-    let give_up_ms = platform::now_ms() + run.settings.node_timeout_ms;
+    let give_up_ms = platform::now_ms() + run.commit_ms();
     loop {
         match attempt(run, &change).await {
             Attempt::Done(outcome, index) => {
                 // So that this node shows the change to the client that asked for it. If this node lags
                 // further behind, it does not wait.
-                let soon = Duration::from_millis(run.settings.lease_ms());
+                let soon = Duration::from_millis(run.settings.append_ms(run.store.disk()));
                 let has_effect = !matches!(outcome, LoggedOutcome::Unchanged | LoggedOutcome::Refused(_));
                 run.wait_for_entry(index, has_effect, soon).await;
                 return outcome.into_result().map_err(ProposalError::Refused);
@@ -131,11 +131,22 @@ async fn ask_voters(run: &Run, change: &LoggedChange, unreached: Option<NodeId>)
 async fn ask(run: &Run, member: NodeId, change: &LoggedChange) -> Attempt {
     // On a new connection each time: on an old one it would not be known whether the member still reads it.
     let mut client = run.clients.client_for(&RaftMember::new(member));
-    match client.ask(Question::Propose(change.clone()), run.settings.commit_time() * 2).await {
+    // The host of a process that stands still accepts connections, and then no hello comes.
+    let falls_silent = async {
+        platform::sleep_ms(run.settings.patience_ms()).await;
+        while !run.has_fallen_silent(member) {
+            platform::sleep_ms(PAUSE_MS).await;
+        }
+        platform::sleep_ms(run.settings.lease_ms()).await;
+    };
+    // Also when its process has ended: this node may not have heard of the next leader, which does not know
+    // the node's new address.
+    tokio::select! {
+        connected = client.connect() => if connected.is_err() { return Attempt::Unreached },
+        () = falls_silent => return Attempt::Unreached,
+    }
+    match client.ask(Question::Propose(change.clone()), Duration::from_millis(2 * run.commit_ms())).await {
         Ok(Answer::Proposed { outcome, index }) => Attempt::Done(outcome, index),
-        // Also when its process has ended: this node may not have heard of the next leader, which does not
-        // know the node's new address.
-        Err(RequestError::Unknown(_) | RequestError::Connect(_)) => Attempt::Unreached,
         // It has left the cluster a moment ago, perhaps as its leader.
         Err(RequestError::OtherCluster) => Attempt::Unreached,
         Ok(Answer::NotLeader) => Attempt::Again,

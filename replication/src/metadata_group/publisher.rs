@@ -40,6 +40,8 @@ struct Sources {
     raft: Decided,
     feed: Decided,
     has_stopped: bool,
+    /// Raft's registries before the entry with this index are not published.
+    skips_until: Option<u64>,
 }
 
 impl Sources {
@@ -86,9 +88,22 @@ impl Publisher {
     /// Publishes a new registry from Raft, with the newest entry that is in it.
     pub fn set_registry(&self, registry: &Arc<Registry>, entry: Option<LogId<u64>>) {
         self.change(|sources| {
-            sources.raft.state.registry = registry.clone();
-            sources.raft.entry = entry;
+            if entry.map(|entry| entry.index) >= sources.skips_until {
+                (sources.raft.state.registry, sources.raft.entry) = (registry.clone(), entry);
+                sources.skips_until = None;
+            }
         });
+    }
+
+    /// Publishes no registry from Raft before the committed entry with this index. An earlier goal stays, so
+    /// that it is reached however fast the log grows.
+    pub fn skip_until(&self, index: u64) {
+        self.sources.lock().skips_until.get_or_insert(index);
+    }
+
+    /// Whether registries from Raft are being skipped.
+    pub fn is_skipping(&self) -> bool {
+        self.sources.lock().skips_until.is_some()
     }
 
     /// Publishes who leads, as Raft knows it; `None` if there is no leader.

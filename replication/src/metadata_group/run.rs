@@ -9,7 +9,7 @@ use holdfast_cluster::join::Target;
 use holdfast_cluster::{Change, Registry, StartClaim, Verdict};
 use holdfast_ids::{ClusterId, NodeId};
 use openraft::error::{ClientWriteError, RaftError};
-use openraft::{Raft, Vote};
+use openraft::{LogId, Raft, Vote};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -22,13 +22,17 @@ use super::member_progress::MemberProgress;
 use super::network::MemberClients;
 use super::publisher::{GroupState, Publisher};
 use super::raft_state::{Metrics, leader_of, voting};
-use super::settings::Settings;
+use super::settings::{ENTRIES_AT_ONCE, Settings};
 use super::state_machine::StateMachine;
+use super::write_queue::WriteQueue;
 use super::{elections, feed, membership, rules};
 use crate::links::address_book::AddressBook;
 use crate::platform;
 use crate::wire::hello::Identity;
 use crate::wire::metadata::{LoggedChange, LoggedOutcome, TypeConfig, raft_id};
+
+/// An election for a shard takes this many syncs: two for each of its two entries, and one of the winner.
+const ELECTION_SYNCS: u64 = 5;
 
 /// The outcome of a change that was given to this node's Raft.
 #[derive(Debug)]
@@ -60,6 +64,7 @@ pub struct Run {
     /// What this node tells nodes outside the group, or is told itself.
     pub feed: Feed,
     publisher: Publisher,
+    queue: WriteQueue,
     /// When gossip last came from each node.
     heard_ms: Mutex<BTreeMap<NodeId, u64>>,
     /// Dropping this aborts the tasks.
@@ -82,10 +87,16 @@ impl Run {
         let publisher = Publisher::begin(identity.node, group_state, book.clone());
         let state_machine = StateMachine::new(store.clone(), publisher.clone()).map_err(GroupError::raft)?;
         let config = settings.raft_config(cluster)?;
-        let pause = Duration::from_millis(settings.heartbeat_ms());
+        let disk = store.disk().clone();
         let progress = MemberProgress::default();
-        let clients =
-            MemberClients { identity: identity.clone(), book, cluster, pause, progress: progress.clone() };
+        let clients = MemberClients {
+            identity: identity.clone(),
+            book,
+            cluster,
+            settings,
+            disk: disk.clone(),
+            progress: progress.clone(),
+        };
         let feed = Feed::begin(publisher.clone(), &store, &clients);
         let me = raft_id(identity.node);
         let raft = Raft::new(me, Arc::new(config), clients.clone(), store.clone(), state_machine)
@@ -101,7 +112,7 @@ impl Run {
             &mut tasks,
             rules::follow(raft.clone(), publisher.watch(), clients.clone(), settings),
         );
-        let leader_watch = LeaderWatch::now();
+        let leader_watch = LeaderWatch::now(disk);
         platform::spawn_in(
             &mut tasks,
             elections::follow(raft.clone(), leader_watch.clone(), clients.clone(), settings),
@@ -121,6 +132,7 @@ impl Run {
             store,
             feed,
             publisher,
+            queue: WriteQueue::default(),
             heard_ms: Mutex::default(),
             _tasks: tasks,
         })
@@ -129,7 +141,28 @@ impl Run {
     /// Whether the disk hangs. Raft waits for it and does nothing else, so its report of itself is outdated.
     /// The other members hear nothing from it and soon elect another leader.
     pub fn has_hanging_disk(&self) -> bool {
-        self.store.busy_ms() > self.settings.patience_ms()
+        self.is_disk_late_by(self.settings.patience_ms())
+    }
+
+    /// Whether the write that is under way has taken this much longer than two syncs usually do.
+    pub fn is_disk_late_by(&self, ms: u64) -> bool {
+        let disk = self.store.disk();
+        disk.busy_ms() > ms + 2 * disk.sync_ms()
+    }
+
+    /// Time limit for finding a leader, and again for committing a change, ms.
+    pub fn commit_ms(&self) -> u64 {
+        self.settings.commit_ms(self.store.disk())
+    }
+
+    /// Notes how far a leader says that the log is committed. If this node lacks so many entries that they
+    /// may come in several requests, the registries between them are not published. They are history: their
+    /// addresses and starts would make this node refuse the very leader that it learns from.
+    pub fn note_committed(&self, committed: Option<LogId<u64>>) {
+        let own = self.raft.metrics().borrow().last_log_index.unwrap_or(0);
+        if let Some(committed) = committed.filter(|committed| committed.index > own + ENTRIES_AT_ONCE / 2) {
+            self.publisher.skip_until(committed.index);
+        }
     }
 
     /// Notes gossip from a node.
@@ -204,11 +237,31 @@ impl Run {
                 return WriteOutcome::Done(LoggedOutcome::Refused(why), 0);
             }
         }
+        let written = platform::within_ms(self.commit_ms(), self.write_in_turn(change)).await;
+        written.unwrap_or_else(|| WriteOutcome::Unknown("no majority of voters has stored it in time".into()))
+    }
+
+    async fn write_in_turn(&self, change: LoggedChange) -> WriteOutcome {
+        let (place, equal_one) = self.queue.enter(&change.0).await;
+        // The registry is as new as that entry, which was committed while this change waited.
+        if let Some(index) = equal_one
+            && let outcome @ (LoggedOutcome::Unchanged | LoggedOutcome::Refused(_)) =
+                Registry::clone(&self.registry()).apply(&change.0).into()
+        {
+            place.set_committed(index);
+            return WriteOutcome::Done(outcome, index);
+        }
+        if matches!(change.0, Change::SetVoters { .. } | Change::SetStandbys { .. }) {
+            self.let_elections_go_first().await;
+        }
+        let _turn = self.queue.wait_for_turn(self.store.disk()).await;
         let vote_before = self.raft.metrics().borrow().vote;
-        let within_ms = self.settings.commit_time().as_millis() as u64;
-        match platform::within_ms(within_ms, self.raft.client_write(change)).await {
-            Some(Ok(done)) => WriteOutcome::Done(done.data, done.log_id.index),
-            Some(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
+        match self.raft.client_write(change).await {
+            Ok(done) => {
+                place.set_committed(done.log_id.index);
+                WriteOutcome::Done(done.data, done.log_id.index)
+            }
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
                 // Raft also answers this when this node had the change in its log, and the log of a newer
                 // leader has replaced it here. Another member may still have it, and commit it when it leads.
                 // No newer leader replaces anything without a new vote.
@@ -217,15 +270,28 @@ impl Run {
                     false => WriteOutcome::Unknown("another node was elected leader meanwhile".into()),
                 }
             }
-            Some(Err(error)) => WriteOutcome::Unknown(error.to_string()),
-            None => WriteOutcome::Unknown("no majority of voters has answered in time".into()),
+            Err(error) => WriteOutcome::Unknown(error.to_string()),
+        }
+    }
+
+    /// A master that dies often takes a vote with it. To pass that on takes five entries, and on a slow disk
+    /// the shard's clients would wait for them. An election that is stuck delays it only for a while.
+    async fn let_elections_go_first(&self) {
+        let disk = self.store.disk();
+        let until_ms = platform::now_ms() + ELECTION_SYNCS * disk.sync_ms();
+        while disk.is_slow() && platform::now_ms() < until_ms {
+            platform::sleep_ms(self.settings.heartbeat_ms()).await;
+            let is_electing = self.registry().shards.values().any(|register| register.pending.is_some());
+            if !is_electing && !self.queue.has(|change| matches!(change, Change::BeginElection { .. })) {
+                return;
+            }
         }
     }
 
     /// Whether this is this node's newest vote. `false` if Raft does not say it in time.
     async fn has_vote(&self, vote: Vote<u64>) -> bool {
         let asking = self.raft.with_raft_state(|state| *state.vote_ref());
-        let newest = platform::within_ms(self.settings.lease_ms(), asking).await;
+        let newest = platform::within_ms(self.settings.append_ms(self.store.disk()), asking).await;
         matches!(newest, Some(Ok(newest)) if newest == vote)
     }
 

@@ -1,19 +1,25 @@
-//! Raft's intervals and limits.
-
-use std::time::Duration;
+//! Raft's intervals and limits. Those that include syncs grow with the time that this node's disk takes.
 
 use holdfast_ids::ClusterId;
 use openraft::{Config, SnapshotPolicy};
 
+use super::disk_time::DiskTime;
 use super::error::GroupError;
 use crate::wire::metadata::SNAPSHOT_CHUNK_BYTES;
 
-/// Time limit for sending and installing the last piece of a snapshot, ms.
-const SNAPSHOT_TIME_MS: u64 = 10_000;
+/// Time limit for a vote, and for a piece of a snapshot, ms. It is long, because neither is sent again.
+pub const LONG_REQUEST_MS: u64 = 20_000;
+/// On a slow disk the leader gives Raft this many changes at a time: it syncs one while the others sync one.
+pub const CHANGES_AT_ONCE: usize = 2;
+/// The leader sends nothing during this many syncs: those changes, one of the membership, and one that the
+/// member itself makes before it answers.
+const SILENT_SYNCS: u64 = CHANGES_AT_ONCE as u64 + 2;
+/// A change may wait for this many syncs: its own two, and those of the changes before it.
+const COMMIT_SYNCS: u64 = 8;
 /// Raft's own lease lasts this much longer than a heartbeat, ms.
 const RAFT_LEASE_MORE_MS: u64 = 50;
 /// At most this many entries are sent at once.
-const ENTRIES_AT_ONCE: u64 = 64;
+pub const ENTRIES_AT_ONCE: u64 = 64;
 
 /// The settings that differ between deployments and tests.
 #[derive(Clone, Copy, Debug)]
@@ -75,9 +81,25 @@ impl Settings {
         2 * self.feed_pause_ms()
     }
 
-    /// Time limit for committing a change once there is a leader.
-    pub fn commit_time(&self) -> Duration {
-        Duration::from_millis(self.node_timeout_ms.max(1000))
+    /// What a slow disk adds to the time for which a leader may be silent, ms.
+    pub fn slow_silence_ms(disk: &DiskTime) -> u64 {
+        SILENT_SYNCS * disk.sync_ms()
+    }
+
+    /// Time limit for a member's answer to entries or to a heartbeat, ms. A member whose disk is slower than
+    /// that is asked again, and has the entries by then.
+    pub fn append_ms(&self, disk: &DiskTime) -> u64 {
+        self.lease_ms() + 2 * disk.sync_ms()
+    }
+
+    /// Time limit for connecting to a member, with the hello, ms.
+    pub fn connect_ms(&self) -> u64 {
+        self.node_timeout_ms.max(2000)
+    }
+
+    /// Time limit for finding a leader, and again for committing a change, ms.
+    pub fn commit_ms(&self, disk: &DiskTime) -> u64 {
+        self.node_timeout_ms.max(1000) + COMMIT_SYNCS * disk.sync_ms()
     }
 
     /// The same settings for openraft.
@@ -90,7 +112,7 @@ impl Settings {
             heartbeat_interval: self.heartbeat_ms(),
             election_timeout_min: self.heartbeat_ms() + 1,
             election_timeout_max: self.raft_lease_ms(),
-            install_snapshot_timeout: SNAPSHOT_TIME_MS,
+            install_snapshot_timeout: LONG_REQUEST_MS,
             max_payload_entries: ENTRIES_AT_ONCE,
             replication_lag_threshold: self.keep,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_after),

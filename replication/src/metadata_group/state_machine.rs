@@ -116,7 +116,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 EntryPayload::Blank => LoggedOutcome::Unchanged,
             });
         }
-        if self.applied.registry.version != before {
+        if self.applied.registry.version != before || self.publisher.is_skipping() {
             self.publisher.set_registry(&self.applied.registry, self.applied.last);
         }
         Ok(outcomes)

@@ -4,7 +4,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-pub use openraft::TokioRuntime as RaftRuntime;
+use holdfast_storage::log::Log;
+use openraft::{AsyncRuntime, TokioRuntime};
 use parking_lot::RwLock;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpSocket;
@@ -129,4 +130,17 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 pub fn block_on<T>(what: impl Future<Output = T>) -> io::Result<T> {
     let runtime = tokio::runtime::Handle::try_current().map_err(io::Error::other)?;
     Ok(runtime.block_on(what))
+}
+
+/// Returns at once: a real disk takes its time in the sync itself.
+pub fn wait_for_simulated_disk(_log: &Log) -> impl Future<Output = ()> {
+    std::future::ready(())
+}
+
+/// openraft's random numbers.
+pub type RaftRandom = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
+
+/// The source of openraft's random numbers.
+pub(super) fn raft_random() -> RaftRandom {
+    TokioRuntime::thread_rng()
 }

@@ -9,8 +9,8 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use holdfast_storage::log::Log;
 use holdfast_storage::platform::simulation::jobs;
-use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use rand::RngCore;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
@@ -117,6 +117,14 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     })
 }
 
+/// Waits for as long as the simulated disk takes to sync this log. The sync itself takes no simulated time.
+pub async fn wait_for_simulated_disk(log: &Log) {
+    let delay = log.sync_delay();
+    if !delay.is_zero() {
+        tokio::time::sleep(delay).await;
+    }
+}
+
 /// Waits until `what` is done. Work that runs [`spawn_blocking`] waits for tasks of the bus with it.
 ///
 /// # Errors
@@ -126,15 +134,10 @@ pub fn block_on<T>(what: impl Future<Output = T>) -> io::Result<T> {
     jobs::wait_for(what).ok_or_else(unsupported)
 }
 
-/// openraft's runtime in a simulation: tasks belong to the running node, random numbers follow from the
-/// simulation's seed.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct RaftRuntime;
-
 /// The simulation's random numbers, as openraft wants them.
-pub struct SimulatedRandom;
+pub struct RaftRandom;
 
-impl RngCore for SimulatedRandom {
+impl RngCore for RaftRandom {
     fn next_u32(&mut self) -> u32 {
         self.next_u64() as u32
     }
@@ -155,63 +158,13 @@ impl RngCore for SimulatedRandom {
     }
 }
 
-impl Debug for SimulatedRandom {
+impl Debug for RaftRandom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SimulatedRandom")
+        f.write_str("RaftRandom")
     }
 }
 
-impl AsyncRuntime for RaftRuntime {
-    type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
-    type JoinHandle<T: OptionalSend + 'static> = JoinHandle<T>;
-    type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
-    type Instant = <TokioRuntime as AsyncRuntime>::Instant;
-    type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
-    type ThreadLocalRng = SimulatedRandom;
-    type OneshotSender<T: OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotSender<T>;
-    type OneshotReceiverError = <TokioRuntime as AsyncRuntime>::OneshotReceiverError;
-    type OneshotReceiver<T: OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotReceiver<T>;
-
-    fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
-    where
-        T: Future + OptionalSend + 'static,
-        T::Output: OptionalSend + 'static,
-    {
-        tokio::task::spawn_local(future)
-    }
-
-    fn sleep(duration: Duration) -> Self::Sleep {
-        TokioRuntime::sleep(duration)
-    }
-
-    fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(deadline)
-    }
-
-    fn timeout<R, F: Future<Output = R> + OptionalSend>(
-        duration: Duration,
-        future: F,
-    ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
-    }
-
-    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
-        deadline: Self::Instant,
-        future: F,
-    ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline, future)
-    }
-
-    fn is_panic(join_error: &Self::JoinError) -> bool {
-        TokioRuntime::is_panic(join_error)
-    }
-
-    fn thread_rng() -> Self::ThreadLocalRng {
-        SimulatedRandom
-    }
-
-    fn oneshot<T: OptionalSend>() -> (Self::OneshotSender<T>, Self::OneshotReceiver<T>) {
-        TokioRuntime::oneshot()
-    }
+/// The source of openraft's random numbers.
+pub(super) fn raft_random() -> RaftRandom {
+    RaftRandom
 }

@@ -154,7 +154,9 @@ impl ShardMember {
 
     /// Whether the disk has been busy with one write or sync of the log for too long.
     pub fn has_hanging_disk(&self) -> bool {
-        self.store.log().busy_ms() >= self.disk_patience_ms
+        // At the end of a segment one sync covers two files and their directory.
+        let log = self.store.log();
+        log.busy_ms() >= self.disk_patience_ms.saturating_add(3 * log.slow_sync_ms())
     }
 
     /// The end of what was handed to the kernel.

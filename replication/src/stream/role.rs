@@ -305,6 +305,7 @@ impl RoleKeeper {
         let member = self.context.member.clone();
         platform::spawn(async move {
             let log = member.store.log().clone();
+            platform::wait_for_simulated_disk(&log).await;
             match platform::spawn_blocking(move || log.sync()).await {
                 Ok(Ok(_)) => member.changed.notify_one(),
                 Ok(Err(error)) => {

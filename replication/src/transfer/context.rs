@@ -207,6 +207,7 @@ impl MoveContext {
     /// When the disk cannot be written.
     pub async fn sync_log(&self) -> Result<(), AppendError> {
         let log = self.member.store.log().clone();
+        platform::wait_for_simulated_disk(&log).await;
         match platform::spawn_blocking(move || log.sync()).await {
             Ok(synced) => synced.map(drop),
             Err(error) => {

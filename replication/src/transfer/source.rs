@@ -32,17 +32,18 @@ const PART_BYTES: usize = 1 << 30;
 const CHUNK_BYTES: usize = 256 << 10;
 /// At most this many pieces of a slot's image wait for the target to take them.
 const PIECES_AHEAD_MAX: usize = 2;
-/// The slots are closed when the target answered a mark within this time, with at most this many bytes
-/// written since: the rest is sent in a moment.
+/// The slots are closed when the target has answered a mark within this time, or as fast as it usually does,
+/// and at most this many bytes were written since: the rest is sent in a moment.
 const NEAR_MS: u64 = 10;
 const NEAR_BYTES: u64 = 256 << 10;
-/// After this many rounds the slots are closed anyway if less than `FAR_BYTES` are left; else the move is
-/// given up.
+/// On a long link more than that is always on its way. So the slots are also closed after this time of
+/// rounds, if at most `FAR_BYTES` are left.
+const ROUNDS_MS: u64 = 1000;
+/// After this many rounds with more left, the move is given up.
 const ROUNDS_MAX: u32 = 300;
 const FAR_BYTES: u64 = 8 << 20;
-/// Clients wait at most this long for the target's last answer. Then the slots are served again, and the
-/// source tries once more. Each attempt waits this much longer than the one before, so that slots can also
-/// move to a slow target.
+/// Clients wait at most this long for the target's last answer, and two of its usual answers. Then the slots
+/// are served again, and the source tries once more. Each attempt waits this much longer than the one before.
 const CLOSED_MS: u64 = 50;
 /// Clients wait at most this long until the last records are sent. Then the slots are served again, and the
 /// move is given up.
@@ -50,6 +51,9 @@ const SENDING_MS_MAX: u64 = 500;
 /// The slots are closed only when the metadata group has just decided something within this time. Each
 /// attempt waits this much longer than the one before.
 const DECISION_MS: u64 = 200;
+/// A decision gets the time of this many of the target's answers more: it needs a new connection to the
+/// leader, and two syncs.
+const DECISION_ANSWERS: u64 = 8;
 /// At most this many attempts to close the slots, with this pause between them.
 const CLOSINGS_MAX: u64 = 10;
 const CLOSING_PAUSE_MS: u64 = 200;
@@ -165,6 +169,8 @@ struct OutgoingMove<'a> {
     reader: BusReader,
     writer: BusWriter,
     marks: u64,
+    /// The shortest time in which the target has answered a mark: the round trips, and its replicas' answers.
+    fastest_ms: Option<u64>,
 }
 
 impl MoveSource {
@@ -267,7 +273,17 @@ impl MoveSource {
         let connected = connect(&identity, address, FrameKind::SlotTransfer, Some(to)).await?;
         let BusConnection { reader, writer, .. } = connected.0;
         let (ranges, to) = (&ranges[..], (to, shard));
-        let mut outgoing = OutgoingMove { context, mastership, ranges, slots, to, reader, writer, marks: 0 };
+        let mut outgoing = OutgoingMove {
+            context,
+            mastership,
+            ranges,
+            slots,
+            to,
+            reader,
+            writer,
+            marks: 0,
+            fastest_ms: None,
+        };
         let store = &context.member.store;
         let bytes_of = |slot: &SlotId| store.slots().with(*slot, |slot| slot.memory_bytes() as u64);
         let bytes = slots.iter().map(bytes_of).sum();
@@ -336,15 +352,21 @@ impl OutgoingMove<'_> {
         self.send_images(&cancellations).await?;
         self.context.status.moves.set_stage(name, MoveStage::CatchingUp, "");
         let mut at = self.catch_up(start_lsn, &cancellations).await?;
+        let mut fastest_sync_ms = u64::MAX;
         for closing in 1.. {
             // Everything older must be on the target's disk before this node drops it.
             let (asked, store) = (departure.clone(), self.context.member.store.clone());
             let tokens = by_number(platform::spawn_blocking(move || asked.tokens(&store)).await?);
-            self.send_mark(|number| Message::Near { number, tokens }).await?;
+            fastest_sync_ms =
+                fastest_sync_ms.min(self.send_mark(|number| Message::Near { number, tokens }).await?);
+            // One slow sync may be an exception.
+            let answer_ms = if closing == 1 { self.fastest_ms.unwrap_or(0) } else { fastest_sync_ms };
+            // The target waits for two node timeouts.
+            let slow_ms = (DECISION_ANSWERS * answer_ms).min(self.context.node_timeout_ms);
             // Once the change of owner is proposed, clients wait until it is decided, however long that
             // takes.
-            let group_decides = closing == 1 && self.context.has_just_decided(DECISION_MS)
-                || self.context.group_decides(DECISION_MS * closing).await;
+            let group_decides = closing == 1 && self.context.has_just_decided(DECISION_MS + slow_ms)
+                || self.context.group_decides(DECISION_MS * closing + slow_ms).await;
             at = self.catch_up(at, &cancellations).await?;
             let handed_over = if group_decides {
                 self.context.status.moves.set_stage(name, MoveStage::HandingOver, "");
@@ -418,14 +440,17 @@ impl OutgoingMove<'_> {
         cancellations: &watch::Receiver<u64>,
     ) -> Result<Lsn, SourceError> {
         let log = self.context.member.store.log().clone();
+        let far_from_ms = platform::now_ms() + ROUNDS_MS;
         for _ in 0..ROUNDS_MAX {
             self.check_may_continue(cancellations)?;
             at = self.send_records(at, log.positions().written_lsn()).await?;
-            let began_ms = platform::now_ms();
-            self.send_mark(|number| Message::Mark { number }).await?;
-            let took_ms = platform::now_ms().saturating_sub(began_ms);
+            let took_ms = self.send_mark(|number| Message::Mark { number }).await?;
+            // A round that is much faster than all before it shows that the target is still catching up.
+            let is_usual = self.fastest_ms.is_some_and(|ms| (ms / 2..=2 * ms + NEAR_MS).contains(&took_ms));
+            self.fastest_ms = Some(self.fastest_ms.map_or(took_ms, |ms| ms.min(took_ms)));
             let left = log.positions().written_lsn().since(at);
-            if took_ms <= NEAR_MS && left <= NEAR_BYTES {
+            let is_near = (took_ms <= NEAR_MS || is_usual) && left <= NEAR_BYTES;
+            if is_near || platform::now_ms() >= far_from_ms && is_usual && left <= FAR_BYTES {
                 return Ok(at);
             }
         }
@@ -456,7 +481,7 @@ impl OutgoingMove<'_> {
         platform::within_ms(SENDING_MS_MAX, rest).await.ok_or(SourceError::Stuck)??;
         let limit_ms = match sabotage::is_on(Switch::SilentTargetAwaited) {
             true => self.context.node_timeout_ms,
-            false => CLOSED_MS * closing,
+            false => CLOSED_MS * closing + 2 * self.fastest_ms.unwrap_or(0),
         };
         let target = platform::within_ms(limit_ms, self.wait_until_ready(closing)).await;
         let target = target.ok_or(PeerError::Silent(limit_ms))??;
@@ -485,13 +510,17 @@ impl OutgoingMove<'_> {
         }
     }
 
-    /// Sends a mark, and waits until everything before it is committed at the target, or on its disk.
-    async fn send_mark(&mut self, message: impl FnOnce(u64) -> Message<'static>) -> Result<(), SourceError> {
+    /// Sends a mark, and waits until everything before it is committed at the target, or on its disk. Returns how
+    /// long that took, ms.
+    async fn send_mark(&mut self, message: impl FnOnce(u64) -> Message<'static>) -> Result<u64, SourceError> {
+        let began_ms = platform::now_ms();
         self.marks += 1;
         self.send(&message(self.marks)).await?;
         loop {
             match Message::decode(&self.receive().await?)? {
-                Message::Taken { number } if number == self.marks => return Ok(()),
+                Message::Taken { number } if number == self.marks => {
+                    return Ok(platform::now_ms().saturating_sub(began_ms));
+                }
                 Message::Ready { .. } => {}
                 _ => return Err(PeerError::UnexpectedMessage("it is not the answer to the last one").into()),
             }
@@ -556,7 +585,9 @@ impl OutgoingMove<'_> {
 
     /// The target's next message. A refusal is an error.
     async fn receive(&mut self) -> Result<bytes::Bytes, SourceError> {
-        let body = next_body(&mut self.reader, self.context.node_timeout_ms).await?;
+        // The target may have to wait for a sync that is under way, and then for its own.
+        let slow_ms = 3 * self.context.member.store.log().slow_sync_ms();
+        let body = next_body(&mut self.reader, self.context.node_timeout_ms + slow_ms).await?;
         match Message::decode(&body)? {
             Message::Refused { reason } => Err(PeerError::Refused(reason).into()),
             Message::Cancelled => Err(SourceError::Cancelled),

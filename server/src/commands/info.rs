@@ -353,6 +353,7 @@ fn log(node: &Node, text: &mut String) {
         "log_bytes": stats.bytes,
         "log_fsyncs": stats.fsyncs,
         "log_last_fsync_us": stats.last_fsync_us,
+        "log_slow_fsync_ms": log.slow_sync_ms(),
         "log_checkpoint_lsn": node.store.checkpoint_stats().covered_lsn,
         "set_aside_folders": node.store.set_aside_folders().map_or_else(|error| error.to_string(), |folders| folders.join(" ")),
         "log_set_aside": node.store.set_aside_count().map_or_else(|error| error.to_string(), |count| count.to_string()),

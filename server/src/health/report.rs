@@ -108,6 +108,8 @@ pub struct Figures {
     pub last_fsync_us: u64,
     /// The folders in which it has set data aside; empty for none.
     pub set_aside: String,
+    /// How long its fsyncs take if they are slow, milliseconds; else 0.
+    pub slow_fsync_ms: u64,
     /// Its archive.
     pub archive: Archive,
 }

@@ -65,6 +65,7 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
             keys_without_slots(node),
             memory(node),
             disk(node),
+            slow_disk(node),
             checkpoints(node),
             certificate(node, now_s),
             secret(node),
@@ -171,6 +172,14 @@ fn disk(node: &Node) -> Found {
             human_bytes(needed)
         );
         (what, "free space on that disk, or lower wal-retain-size".to_owned())
+    })
+}
+
+fn slow_disk(node: &Node) -> Found {
+    let ms = node.figures.as_ref()?.slow_fsync_ms;
+    (ms > 0).then(|| {
+        let what = format!("its disk is slow: an fsync takes {ms} ms, and a failover needs up to a dozen");
+        (what, "find out what else uses the disk, or whether its provider throttles it".to_owned())
     })
 }
 
@@ -365,6 +374,8 @@ mod tests {
             (figures.disk_free_bytes, figures.checkpoint_needs_bytes) = (Some(0), Some(1024));
         });
         assert_eq!(disk, ["its disk is nearly full: 0 B free, a checkpoint may need 1.0 KiB"]);
+        let slow = found(|_, figures| figures.slow_fsync_ms = 400);
+        assert!(slow[0].starts_with("its disk is slow: an fsync takes 400 ms"));
         let failed = found(|_, figures| figures.failed_checkpoints = 5);
         assert_eq!(failed, ["its last 5 checkpoints have failed"]);
         let certificate =

@@ -285,6 +285,7 @@ pub fn figures(own: &Fields) -> Figures {
         command_p99_us: number("instantaneous_p99_usec").unwrap_or(0),
         last_fsync_us: number("log_last_fsync_us").unwrap_or(0),
         set_aside: text("set_aside_folders"),
+        slow_fsync_ms: number("log_slow_fsync_ms").unwrap_or(0),
         archive: Archive {
             url: text("archive_url"),
             state: text("archive_state"),

@@ -136,6 +136,9 @@ pub enum PassError {
         /// Why it will not be.
         reason: String,
     },
+    /// The shard elects a master, or has a new one. Nothing is wrong with this node.
+    #[error("checkpoint given up: the shard's master changes")]
+    MasterChanges,
 }
 
 /// The result of a pass.

@@ -75,11 +75,21 @@ fn run_pass(log: &Log, sync: impl FnOnce() -> Result<Lsn, AppendError>) -> Optio
         LogHealth::Good => {
             log.refuse_writes_without_reserve();
             log.write_pending();
-            let is_due = log.positions.durable_lsn() < log.positions.written_lsn();
+            let is_due = || {
+                log.positions.durable_lsn() < log.positions.written_lsn() || log.commit.is_measurement_due()
+            };
+            if is_due() {
+                // Another thread's sync may be under way, and leave nothing to do.
+                drop(log.commit.exclusive.lock());
+            }
             let is_mark_due = || log.until_mark_due().is_some_and(|until| until.is_zero());
             let has_failed =
-                is_due && sync().is_err() || is_mark_due() && log.write_mark_if_behind().is_err();
-            if has_failed { None } else { log.until_mark_due() }
+                is_due() && sync().is_err() || is_mark_due() && log.write_mark_if_behind().is_err();
+            match has_failed {
+                true => None,
+                false if log.commit.is_measurement_due() => Some(Duration::ZERO),
+                false => log.until_mark_due(),
+            }
         }
     };
     if log.health() == LogHealth::NoSpace {
@@ -229,7 +239,11 @@ impl Log {
             }
         }
         self.finish_rotation_after_sync(&active)?;
-        self.commit.count_sync(clock::monotonic_us() - started_us);
+        let took_us = clock::monotonic_us() - started_us;
+        // A simulated disk has taken its time before the sync.
+        #[cfg(feature = "simulation")]
+        let took_us = took_us + self.sync_delay().as_micros() as u64;
+        self.commit.count_sync(took_us);
         if self.until_mark_allowed().is_zero() {
             self.write_mark_or_fail(target)?;
         }
@@ -290,7 +304,7 @@ impl Log {
 
     /// How long the simulated disk takes for a sync of this log.
     #[cfg(feature = "simulation")]
-    fn sync_delay(&self) -> Duration {
+    pub fn sync_delay(&self) -> Duration {
         simulation::disk::of(&self.directory).map_or(Duration::ZERO, |disk| disk.sync_delay(&self.directory))
     }
 

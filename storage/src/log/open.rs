@@ -166,7 +166,7 @@ impl Log {
         make_durable(&active.file, active.first_lsn, recovery.durable_lsn, active.end_offset())
             .map_err(io_error)?;
         files::sync_directory(directory).map_err(io_error)?;
-        let commit = Arc::new(SyncState::new(config.fsync));
+        let commit = Arc::new(SyncState::new(config.fsync, config.measures_slow_disk));
         let log = Arc::new(Self {
             directory: directory.to_owned(),
             segment_size: AtomicU64::new(config.segment_size),

@@ -98,6 +98,11 @@ impl Positions {
         self.committed_by(&self.commit_limit.read())
     }
 
+    /// Whether nothing is committed because the shard's master is not known.
+    pub fn commits_nothing(&self) -> bool {
+        *self.commit_limit.read() == CommitLimit::Nothing
+    }
+
     fn committed_by(&self, limit: &CommitLimit) -> Lsn {
         match *limit {
             CommitLimit::Nothing => Lsn::ZERO,

@@ -30,6 +30,9 @@ pub struct LogConfig {
     pub record_size: usize,
     /// Groups of records up to this many bytes are read, and sent to replicas, in one piece.
     pub group_size: usize,
+    /// After a slow sync the log is synced now and then even if it is idle, so that [`Log::slow_sync_ms`] stays
+    /// true.
+    pub measures_slow_disk: bool,
 }
 
 impl Default for LogConfig {
@@ -41,6 +44,7 @@ impl Default for LogConfig {
             boot: BootId::default(),
             record_size: 64 << 20,
             group_size: CHUNK_SIZE_MAX,
+            measures_slow_disk: false,
         }
     }
 }
@@ -104,6 +108,11 @@ impl Log {
     /// that hangs gives no other sign.
     pub fn busy_ms(&self) -> u64 {
         self.writing.running_ms().max(self.syncing.running_ms())
+    }
+
+    /// How long syncs take, in ms, if the last two were slow; else 0.
+    pub fn slow_sync_ms(&self) -> u64 {
+        self.commit.slow_sync_ms(self.syncing.running_ms())
     }
 
     /// How far the log is written, durable and committed.

@@ -6,6 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::thread_waker::ThreadWaker;
+use crate::platform::clock;
+
+/// A disk is slow when two syncs in a row take this long.
+const SLOW_DISK_MS: u64 = 300;
+/// Longer syncs count as this long, so that a disk that has hung does not switch time limits off.
+const SLOW_DISK_MS_MAX: u64 = 5000;
+/// A slow disk is measured again when the log has not been synced for this time.
+const MEASURE_AGAIN_MS: u64 = 5000;
 
 /// When written records are made durable (`appendfsync`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -29,13 +37,19 @@ pub(super) struct SyncState {
     pub(super) exclusive: Mutex<()>,
     fsyncs: AtomicU64,
     last_fsync_us: AtomicU64,
+    /// How long the sync before the last one took.
+    previous_fsync_us: AtomicU64,
+    /// When the last sync ended, on the monotonic clock.
+    synced_at_ms: AtomicU64,
+    /// See [`super::LogConfig::measures_slow_disk`].
+    measures_slow_disk: bool,
     slow_fsyncs: AtomicU64,
     /// When the durable mark was last written, on the monotonic clock.
     pub(super) marked_at_us: AtomicU64,
 }
 
 impl SyncState {
-    pub(super) fn new(policy: FsyncPolicy) -> Self {
+    pub(super) fn new(policy: FsyncPolicy, measures_slow_disk: bool) -> Self {
         Self {
             policy: AtomicU8::new(policy as u8),
             sync_at_once: AtomicBool::new(false),
@@ -43,6 +57,9 @@ impl SyncState {
             exclusive: Mutex::new(()),
             fsyncs: AtomicU64::new(0),
             last_fsync_us: AtomicU64::new(0),
+            previous_fsync_us: AtomicU64::new(0),
+            synced_at_ms: AtomicU64::new(0),
+            measures_slow_disk,
             slow_fsyncs: AtomicU64::new(0),
             marked_at_us: AtomicU64::new(0),
         }
@@ -93,9 +110,27 @@ impl SyncState {
     pub(super) fn count_sync(&self, took_us: u64) {
         // After this time Redis counts `aof_delayed_fsync`.
         const SLOW_US: u64 = 2_000_000;
-        self.last_fsync_us.store(took_us, Ordering::Relaxed);
+        let previous_us = self.last_fsync_us.swap(took_us, Ordering::Relaxed);
+        self.previous_fsync_us.store(previous_us, Ordering::Relaxed);
+        self.synced_at_ms.store(clock::monotonic_ms(), Ordering::Relaxed);
         self.fsyncs.fetch_add(1, Ordering::Relaxed);
         self.slow_fsyncs.fetch_add(u64::from(took_us > SLOW_US), Ordering::Relaxed);
+    }
+
+    /// See [`super::Log::slow_sync_ms`]. `running_ms` is the time of the sync that is under way.
+    pub(super) fn slow_sync_ms(&self, running_ms: u64) -> u64 {
+        let ms = |us: &AtomicU64| us.load(Ordering::Relaxed) / 1000;
+        let both_ms = ms(&self.last_fsync_us).min(ms(&self.previous_fsync_us).max(running_ms));
+        if both_ms < SLOW_DISK_MS { 0 } else { both_ms.min(SLOW_DISK_MS_MAX) }
+    }
+
+    /// Whether to sync although nothing was written: to see whether a slow sync was an exception, or whether
+    /// the disk is still slow. Such a sync has the durable mark to write.
+    pub(super) fn is_measurement_due(&self) -> bool {
+        let idle_ms = || clock::monotonic_ms().saturating_sub(self.synced_at_ms.load(Ordering::Relaxed));
+        self.measures_slow_disk
+            && self.last_fsync_us.load(Ordering::Relaxed) / 1000 >= SLOW_DISK_MS
+            && (self.slow_sync_ms(0) == 0 || idle_ms() >= MEASURE_AGAIN_MS)
     }
 
     /// Number of syncs that took longer than two seconds.

@@ -1,7 +1,7 @@
 //! What a checkpoint pass needs of the store: the changed slots, and the assurance that an image covers
 //! nothing that can be taken back.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::time::Duration;
 
 use holdfast_ids::{Lsn, SlotId};
@@ -27,6 +27,7 @@ pub(super) struct Source<'s> {
     must_be_committed: bool,
     /// [`Store::log_bytes_per_checkpoint`], computed at the first use.
     log_bytes: OnceCell<u64>,
+    has_met_failover: Cell<bool>,
 }
 
 /// How long a checkpoint waits until the in-sync replicas have the log. Then it fails, and another one is
@@ -39,12 +40,23 @@ const COMMIT_PERIOD: Duration = Duration::from_millis(5);
 
 impl<'s> Source<'s> {
     pub(super) fn new(store: &'s Store) -> Self {
-        Self { store, era: store.log.positions().era(), must_be_committed: true, log_bytes: OnceCell::new() }
+        Self {
+            store,
+            era: store.log.positions().era(),
+            must_be_committed: true,
+            log_bytes: OnceCell::new(),
+            has_met_failover: Cell::new(false),
+        }
     }
 
     /// A source whose images do not wait for in-sync replicas.
     pub(super) fn uncommitted(store: &'s Store) -> Self {
         Self { must_be_committed: false, ..Self::new(store) }
+    }
+
+    /// Whether the log was not committed because the shard elects a master, or has a new one.
+    pub(super) fn has_met_failover(&self) -> bool {
+        self.has_met_failover.get()
     }
 
     /// Waits until the log up to `lsn` is committed. An image must not cover records that a failover can
@@ -70,6 +82,7 @@ impl<'s> Source<'s> {
             }
             let waited_ms = clock::monotonic_ms() - began_ms;
             if waited_ms > timeout_ms() {
+                self.has_met_failover.set(positions.commits_nothing());
                 let committed = positions.committed_lsn();
                 return Err(format!(
                     "after {waited_ms} ms the in-sync replicas have the log only up to LSN {committed}"
@@ -78,6 +91,7 @@ impl<'s> Source<'s> {
             threads::sleep(COMMIT_PERIOD);
         }
         if positions.era() != self.era {
+            self.has_met_failover.set(true);
             return Err("another node is the master now, and this log will be truncated to match it".into());
         }
         Ok(())

@@ -56,9 +56,13 @@ impl Store {
             tracing::warn!(%error, "the space kept for a full disk could not be used for a checkpoint");
         }
         let changes = self.changes();
-        let result = self.checkpointer.run(&Source::new(self));
+        let source = Source::new(self);
+        let result = self.checkpointer.run(&source);
         drop(lent);
         match result {
+            Err(PassError::LogNotSafe { .. }) if source.has_met_failover() => {
+                return Err(PassError::MasterChanges);
+            }
             Ok(_) => self.failed_checkpoints.store(0, Ordering::Relaxed),
             Err(_) => _ = self.failed_checkpoints.fetch_add(1, Ordering::Relaxed),
         }

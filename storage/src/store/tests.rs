@@ -272,8 +272,9 @@ fn images_hold_only_changes_that_the_replicas_have() {
         std::thread::sleep(Duration::from_millis(50));
         positions.drop_waiting_replies();
         positions.set_commit_limit(CommitLimit::default());
-        assert!(matches!(checkpoint.join().unwrap(), Err(PassError::LogNotSafe { .. })));
+        assert!(matches!(checkpoint.join().unwrap(), Err(PassError::MasterChanges)));
     });
+    assert!(!store.has_checkpoint_failed(), "a failover is no failure of this node");
     assert_eq!(store.manifest().rows().rows, images);
 }
 

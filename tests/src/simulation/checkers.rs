@@ -3,10 +3,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use holdfast_ids::{SLOT_COUNT, SlotId};
+
 use super::applications::LOCK_MS;
 use super::findings::Finding;
 use super::load::Load;
-use super::operators::{ask, lines};
+use super::operators::{Line, ask, lines};
 use super::run::Simulation;
 use super::trace::note;
 use crate::client::Reply;
@@ -25,14 +27,39 @@ impl Simulation {
     /// What is missing.
     pub fn check_available(&mut self) -> Result<(), String> {
         let begin = self.elapsed();
-        if let Err(missing) = self.wait_until_whole(WHOLE_AFTER) {
+        let patience = self.conditions.stretch(WHOLE_AFTER);
+        if let Err(missing) = self.wait_until_whole(patience) {
             let ended = self.nodes.iter().find_map(|node| Some((node.index, node.ended()?)));
             return Err(match ended {
                 Some((node, why)) => format!("{}: n{node}: {why}", Finding::DoesNotStart),
-                None => format!("{}, {WHOLE_AFTER:?} after the last fault: {missing}", Finding::NotWhole),
+                None => format!("{}, {patience:?} after the last fault: {missing}", Finding::NotWhole),
             });
         }
         note(format_args!("CHECK whole again after {:?}", self.elapsed() - begin));
+        Ok(())
+    }
+
+    /// Checks that every slot is served in time: a write to each range of slots is answered.
+    ///
+    /// # Errors
+    /// When one is not.
+    pub fn check_every_slot_is_served(&mut self) -> Result<(), String> {
+        let begin = self.elapsed();
+        let witness = self.nodes.iter().position(|node| node.is_up()).ok_or("no node runs")?;
+        let ranges: Vec<(u16, u16)> = self.lines_of(witness).iter().flat_map(Line::ranges).collect();
+        let slots: u16 = ranges.iter().map(|(first, last)| last - first + 1).sum();
+        if slots != SLOT_COUNT {
+            return Err(format!("{}: n{witness} knows the owners of {slots} slots", Finding::WritesHang));
+        }
+        let key_in = |(first, last): (u16, u16)| {
+            let is_in = |key: &String| (first..=last).contains(&SlotId::of_key(key.as_bytes()).number());
+            (0..u32::MAX).map(|number| format!("served{number}")).find(is_in)
+        };
+        let patience = self.conditions.stretch(WHOLE_AFTER);
+        if !self.write_all(ranges.into_iter().filter_map(key_in), patience) {
+            return Err(format!("{}: not every slot is served after {patience:?}", Finding::WritesHang));
+        }
+        note(format_args!("CHECK every slot is served after {:?}", self.elapsed() - begin));
         Ok(())
     }
 

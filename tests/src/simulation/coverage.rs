@@ -72,7 +72,7 @@ const EFFECTS: [(&str, &str); 26] = [
 ];
 
 /// What the simulation itself counts, besides faults and effects.
-pub const CHECKS: [&str; 17] = [
+pub const CHECKS: [&str; 18] = [
     "digests-compared",
     "full-replays",
     "moments-restored",
@@ -90,6 +90,7 @@ pub const CHECKS: [&str; 17] = [
     "messages-heard",
     "members-used",
     "served-half-dead",
+    "slow-failovers",
 ];
 
 /// Counts by name.

@@ -86,7 +86,8 @@ impl Simulation {
     /// When a copy has taken part in anything while its node lived, or does not say that it is one.
     pub fn end_copy(&mut self, of: usize, original: Original) -> Result<(), String> {
         let Some(copy) = self.copies.last().cloned() else { return Ok(()) };
-        self.run_for(DECIDED_AFTER);
+        // The node timeout is longer under slow conditions.
+        self.run_for(if self.conditions.are_slow() { 4 * DECIDED_AFTER } else { DECIDED_AFTER });
         let is_the_node = self.is_member(&copy, of);
         if original == Original::Lives {
             self.check_took_no_part(&copy, is_the_node)?;

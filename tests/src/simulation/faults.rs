@@ -311,7 +311,8 @@ impl Simulation {
                 self.kill_or_start();
             }
             let fault = &round[index].fault;
-            if !begins && is_alone && matches!(fault, Fault::HalfDead(..)) {
+            // Its time limits are those of a fast machine.
+            if !begins && is_alone && !self.conditions.are_slow() && matches!(fault, Fault::HalfDead(..)) {
                 self.check_served()?;
                 self.coverage.add("served-half-dead", 1);
             }
@@ -332,7 +333,7 @@ impl Simulation {
             }
         }
         if round.iter().any(|planned| planned.fault.changes_membership()) {
-            self.undo_blunders(SETTLED_AFTER)?;
+            self.undo_blunders(self.conditions.stretch(SETTLED_AFTER))?;
         }
         Ok(())
     }
@@ -406,8 +407,7 @@ impl Simulation {
             Fault::SlowLinks(node, longest) => {
                 let longest = if is_on { *longest } else { super::network::LATENCY.1 };
                 for other in (0..NODES).filter(|other| other != node) {
-                    let (a, b) = (self.nodes[*node].name.clone(), self.nodes[other].name.clone());
-                    self.set_latency(&a, &b, longest);
+                    self.set_node_latency(*node, other, longest);
                 }
             }
             Fault::SlowSync(node, delay) => {

@@ -113,19 +113,29 @@ impl Simulation {
     pub fn check_served(&mut self) -> Result<(), String> {
         let part_of = |key: &str| u32::from(SlotId::of_key(key.as_bytes()).number()) * PARTS / 16_384;
         let key_in = |part| (0..).map(|number| format!("half{number}")).find(|key| part_of(key) == part);
-        let mut clients = Vec::new();
-        for key in (0..PARTS).filter_map(key_in) {
-            let rng = fastrand::Rng::with_seed(self.rng.u64(..));
-            clients.push((Caller::new(self.addresses(), PATIENCE, rng), Arc::from(key)));
+        match self.write_all((0..PARTS).filter_map(key_in), ANSWERED_WITHIN) {
+            true => Ok(()),
+            false => {
+                Err(format!("{}: not all slots are served while a node is half dead", Finding::WritesHang))
+            }
         }
-        let written = self.run_as_operator(ANSWERED_WITHIN, async move {
+    }
+
+    /// Whether a write to each of these keys is acknowledged within this time.
+    pub fn write_all(&mut self, keys: impl Iterator<Item = String>, within: Duration) -> bool {
+        // A write may wait for a sync that is under way, and for its own, at the master and at a replica.
+        let patience = PATIENCE + 4 * (self.conditions.sync + self.conditions.round_trip);
+        let mut clients = Vec::new();
+        for key in keys {
+            let rng = fastrand::Rng::with_seed(self.rng.u64(..));
+            clients.push((Caller::new(self.addresses(), patience, rng), Arc::from(key)));
+        }
+        let written = self.run_as_operator(within, async move {
             let mut writes = JoinSet::new();
             clients.into_iter().for_each(|(caller, key)| drop(writes.spawn_local(write(caller, key))));
             while writes.join_next().await.is_some() {}
         });
-        written.ok_or_else(|| {
-            format!("{}: not all slots are served while a node is half dead", Finding::WritesHang)
-        })
+        written.is_some()
     }
 }
 

@@ -11,6 +11,8 @@ pub mod findings;
 pub mod coverage;
 /// Which machine each node runs on, and which shard it belongs to.
 pub mod layout;
+/// Slow disks, long links and busy processors, for a whole run.
+pub mod conditions;
 /// Clock, random numbers and tasks of the simulated nodes.
 pub mod world;
 /// A connection that speaks RESP.

@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use holdfast_storage::store::Store;
 use tokio::task::LocalSet;
@@ -33,6 +34,8 @@ pub struct NodeHost {
     /// Options besides those that all nodes have.
     options: RefCell<Vec<String>>,
     paused: Cell<bool>,
+    /// It gets no processor before this time.
+    pub starved_until: Cell<Option<Duration>>,
     waker: RefCell<Option<Waker>>,
     /// Whether it was started, and has neither ended nor been killed.
     up: Cell<bool>,
@@ -52,6 +55,7 @@ impl NodeHost {
             ip: Cell::new(None),
             options: RefCell::new(options.to_vec()),
             paused: Cell::new(false),
+            starved_until: Cell::new(None),
             waker: RefCell::new(None),
             up: Cell::new(false),
             store: RefCell::default(),
@@ -107,6 +111,14 @@ impl NodeHost {
         self.paused.set(paused);
         if !paused && let Some(waker) = self.waker.borrow_mut().take() {
             waker.wake();
+        }
+    }
+
+    /// Gives the node a processor again, if it is time for that.
+    pub fn end_starving(&self, now: Duration) {
+        if self.starved_until.get().is_some_and(|until| until <= now) {
+            self.starved_until.set(None);
+            self.set_paused(self.is_paused());
         }
     }
 
@@ -183,7 +195,7 @@ impl Future for RunningNode {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         *self.node.waker.borrow_mut() = Some(context.waker().clone());
-        if self.node.paused.get() {
+        if self.node.paused.get() || self.node.starved_until.get().is_some() {
             return Poll::Pending;
         }
         let _running = CurrentNode::enter(self.node.index);

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use turmoil::Sim;
 
 use super::archive::Archive;
+use super::conditions::Conditions;
 use super::coverage::Coverage;
 use super::layout::{Layout, NODES};
 use super::network::{LATENCY, Network};
@@ -30,12 +31,17 @@ const OPERATOR: &str = "operator";
 /// How often nodes with the same log position are compared, in ms.
 const COMPARED_MS: u128 = 50;
 
+/// Average time between two pauses of a node on a busy machine, in ms.
+const STARVED_EVERY_MS: u64 = 2000;
+
 type Job = Pin<Box<dyn Future<Output = ()>>>;
 
 /// A cluster in a simulated world.
 pub struct Simulation {
     /// How the nodes are spread over shards and machines.
     pub layout: Layout,
+    /// How slow disks, links and processors are.
+    pub conditions: Conditions,
     /// The nodes.
     pub nodes: Vec<Rc<NodeHost>>,
     /// Random numbers for everything outside the nodes.
@@ -118,6 +124,7 @@ impl Simulation {
         let (_log, _installed) = (log, installed);
         Self {
             layout,
+            conditions: Conditions::default(),
             nodes,
             rng,
             trace,
@@ -167,6 +174,7 @@ impl Simulation {
     pub fn step(&mut self) {
         self.trace.set_now_us(self.sim.elapsed().as_micros() as u64);
         self.network.lose_packets(&self.sim, &mut self.rng);
+        self.starve_nodes();
         self.sim.step().expect("hosts tell of their end by themselves");
         assert!(!has_panicked(), "something panicked in the simulation");
         if self.elapsed().as_millis().is_multiple_of(COMPARED_MS) {
@@ -176,6 +184,29 @@ impl Simulation {
             let (at, nodes) = (self.elapsed().as_millis() as u64, self.nodes.iter());
             if let Some(archive) = self.archive.as_mut().filter(|_| !self.watched.is_empty()) {
                 archive.note(at, self.watched[0], nodes.len(), nodes.filter_map(|node| node.store()));
+            }
+        }
+    }
+
+    /// Puts these conditions in force.
+    pub fn set_conditions(&mut self, conditions: Conditions) {
+        note(format_args!("FAULT from now on: {conditions:?}"));
+        self.conditions = conditions;
+        for node in 0..NODES {
+            let directory = self.nodes[node].directory();
+            let machine = directory.parent().expect("a node's directory is on a machine");
+            self.disk(node).set_faults(machine, Faults { sync_delay: conditions.sync, ..Faults::default() });
+            (0..node).for_each(|other| self.set_node_latency(node, other, LATENCY.1));
+        }
+    }
+
+    /// Takes the processor from a node now and then.
+    fn starve_nodes(&mut self) {
+        let (now, is_busy) = (self.sim.elapsed(), !self.conditions.pause.is_zero());
+        for node in &self.nodes {
+            node.end_starving(now);
+            if is_busy && node.starved_until.get().is_none() && self.rng.u64(..STARVED_EVERY_MS) == 0 {
+                node.starved_until.set(Some(now + self.conditions.pause.mul_f64(self.rng.f64())));
             }
         }
     }
@@ -287,6 +318,15 @@ impl Simulation {
         self.sim.set_link_max_message_latency(a, b, longest);
     }
 
+    /// Sets how long a message between two nodes may take, besides the way between their machines.
+    pub fn set_node_latency(&mut self, a: usize, b: usize, longest: Duration) {
+        let is_far = self.layout.machine(a) != self.layout.machine(b);
+        let way = if is_far { self.conditions.round_trip / 2 } else { Duration::ZERO };
+        let (a, b) = (self.nodes[a].name.as_str(), self.nodes[b].name.as_str());
+        self.sim.set_link_latency(a, b, way + LATENCY.0);
+        self.sim.set_link_max_message_latency(a, b, way + longest);
+    }
+
     /// Holds the messages between two hosts back, or delivers them.
     pub fn set_held(&mut self, a: &str, b: &str, is_held: bool) {
         if is_held {
@@ -334,7 +374,10 @@ impl Simulation {
     pub fn set_disk_faults(&mut self, node: usize, faults: Option<Faults>) {
         let directory = self.nodes[node].directory();
         match faults {
-            Some(faults) => self.disk(node).set_faults(&directory, faults),
+            Some(faults) => {
+                let sync_delay = faults.sync_delay.max(self.conditions.sync);
+                self.disk(node).set_faults(&directory, Faults { sync_delay, ..faults });
+            }
             None => self.disk(node).clear_faults(&directory),
         }
     }

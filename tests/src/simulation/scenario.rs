@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::applications::Application;
 use super::archive::Archive;
+use super::conditions::Conditions;
 use super::faults::plan;
 use super::layout::{Layout, NODES};
 use super::load::Shape;
@@ -15,6 +16,10 @@ use super::trace::note;
 const SETTLING: Duration = Duration::from_secs(8);
 /// Number of rounds of faults in a run.
 const ROUNDS: usize = 5;
+/// The same under slow conditions, where a round takes much more simulated time.
+const SLOW_ROUNDS: usize = 2;
+/// `cluster-node-timeout` under slow conditions: the default.
+const SLOW_NODE_TIMEOUT_MS: &str = "4000";
 
 /// The result of a run.
 #[derive(Clone, Debug)]
@@ -23,6 +28,8 @@ pub struct Report {
     pub answered: u64,
     /// Simulated time.
     pub simulated: Duration,
+    /// How slow everything was.
+    pub conditions: Conditions,
 }
 
 /// Random values of options that may differ from node to node.
@@ -61,6 +68,37 @@ impl Simulation {
         note(format_args!("CHECK formed and settled"));
     }
 
+    /// As [`Self::begin`]. The cluster makes its history while it settles, and becomes slow afterwards.
+    fn begin_under(&mut self, conditions: Conditions) -> Result<(), String> {
+        if conditions.are_slow() {
+            self.nodes.iter().for_each(|node| node.add_option("cluster-node-timeout", SLOW_NODE_TIMEOUT_MS));
+        }
+        self.start_all();
+        self.form();
+        let settled = self.elapsed() + SETTLING;
+        for entry in 0..conditions.history {
+            // It fails now and then, while the voters change.
+            if let Err(error) = self.ask(0, "CLUSTER BUMPEPOCH") {
+                note(format_args!("entry {entry} of the history: {error}"));
+            }
+        }
+        self.run_for(settled.saturating_sub(self.elapsed()));
+        self.set_conditions(conditions);
+        self.check_available()
+    }
+
+    /// Kills a master, and starts it again only when its slots are served without it. The faults of a round end
+    /// sooner than a slow cluster can do that.
+    fn lose_a_master(&mut self) -> Result<(), String> {
+        let shards = self.shards();
+        let (master, _) = *self.rng.choice(&shards).ok_or("no node reports a master")?;
+        self.kill(master);
+        self.check_every_slot_is_served()?;
+        self.coverage.add("slow-failovers", 1);
+        self.restart(master);
+        self.check_available()
+    }
+
     /// Runs rounds of random faults under load.
     ///
     /// # Errors
@@ -69,12 +107,21 @@ impl Simulation {
         // Not in all runs, because the archive has the logs synced more often.
         self.archive =
             (self.rng.clone().bool()).then(|| Archive::begin(false).with_intruder(self.rng.clone().fork()));
-        self.begin();
+        let conditions = Conditions::pick(&mut self.rng);
+        self.begin_under(conditions)?;
         // Large values fill segments, so that old segments are released and replicas need full copies.
         let padding = [0, 0, 48 << 10][self.rng.usize(..3)];
         let applications = Application::pick_two(&mut self.rng);
-        let load = self.start_load(Shape { padding, applications, ..Shape::default() });
-        for _ in 0..ROUNDS {
+        let mut shape = Shape { padding, applications, ..Shape::default() };
+        if conditions.are_slow() {
+            // As many operations as in a fast run, over its longer time.
+            (shape.pause_ms, shape.patience) = (5 * shape.pause_ms, shape.patience + 2 * conditions.sync);
+        }
+        let load = self.start_load(shape);
+        if conditions.are_slow() {
+            self.lose_a_master()?;
+        }
+        for _ in 0..if conditions.are_slow() { SLOW_ROUNDS } else { ROUNDS } {
             let shards = self.shards();
             if shards.is_empty() {
                 return Err("no node reports a master".into());
@@ -84,11 +131,14 @@ impl Simulation {
             self.run_fault_round(&round)?;
             self.check_available()?;
         }
+        self.check_every_slot_is_served()?;
+        // What follows compares data, and does not wait for slow disks.
+        self.set_conditions(Conditions::default());
         self.check_at_end(&load)?;
         let unexpected = load.progress.unexpected.borrow().clone();
         if !unexpected.is_empty() {
             return Err(format!("replies that no client should get: {unexpected:?}"));
         }
-        Ok(Report { answered: load.progress.answered.get(), simulated: self.elapsed() })
+        Ok(Report { answered: load.progress.answered.get(), simulated: self.elapsed(), conditions })
     }
 }

@@ -25,6 +25,7 @@ pub(super) fn form(config: &LocalClusterConfig, progress: &Progress) -> Result<(
     progress.show("giving the masters their slots");
     for (index, port) in config.master_ports().enumerate() {
         let mut node = connect(port)?;
+        node.set_answer_timeout(TIMEOUT)?;
         let mine = node.cluster_nodes()?;
         if mine.iter().any(|line| line.has("myself") && !line.slots.is_empty()) {
             continue;

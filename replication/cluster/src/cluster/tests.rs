@@ -545,6 +545,6 @@ fn a_node_that_was_admitted_and_gets_no_registry_says_so() {
             assert!(out.events.contains(&Event::Met { target: target.clone() }));
         }
         let failed = Event::MeetFailed { target, refusal: Some(Refusal::NotJoined) };
-        assert_eq!(c.step(9000, Input::Tick).events.contains(&failed), !arrives);
+        assert_eq!(c.step(60_000, Input::Tick).events.contains(&failed), !arrives);
     }
 }

@@ -3,6 +3,7 @@
 use holdfast_cluster::interface::Input;
 use holdfast_cluster::orders::{Done, Job, Order, SlotContents, Work};
 use holdfast_ids::SlotId;
+use holdfast_storage::log::FsyncPolicy;
 use holdfast_storage::slots::{MoveState, Slot};
 use holdfast_storage::store::Store;
 use tokio::sync::oneshot;
@@ -14,6 +15,9 @@ use crate::platform;
 use crate::status::moves::{MoveRequest, new_move_name};
 use crate::stream::role::RoleOrder;
 use crate::wire::frame::FrameKind;
+
+/// A node that is asked whether it lives gets the node timeout to answer, but at least this time.
+const PROBE_MS_MIN: u64 = 2000;
 
 impl Driver {
     /// Carries out an order, or passes it to the task that does. Returns what the core has to be told next.
@@ -29,6 +33,11 @@ impl Driver {
             Order::OpenSlots => self.pass_on(RoleOrder::Reopen),
             Order::AskToLeaveInSyncSet => self.stream.member.leave_requested.notify_waiters(),
             Order::PlanInSyncSet { lag_max_ms, away_max_ms } => {
+                // Without its replica a write would wait for this node's disk, which is as slow. A record may
+                // just miss one sync of the replica, and then needs the next.
+                let log = self.store.log();
+                let waits_for_disks = log.fsync_policy() == FsyncPolicy::Always;
+                let lag_max_ms = lag_max_ms + if waits_for_disks { 3 * log.slow_sync_ms() } else { 0 };
                 return self
                     .stream
                     .replicas
@@ -65,10 +74,12 @@ impl Driver {
             }
             Work::Probe(node) => {
                 let (me, bus) = (self.me.identity(), self.book.bus_of(node));
+                let within_ms = self.config.settings.node_timeout_ms.max(PROBE_MS_MIN);
                 self.report(job, async move {
                     let Some(bus) = bus else { return Done::Probed(None) };
-                    let connected = connect(&me, bus, FrameKind::Metadata, Some(node)).await;
-                    Done::Probed(connected.ok().map(|(connection, _)| connection.start))
+                    let connecting = connect(&me, bus, FrameKind::Metadata, Some(node));
+                    let connected = platform::within_ms(within_ms, connecting).await;
+                    Done::Probed(connected.and_then(Result::ok).map(|(connection, _)| connection.start))
                 });
             }
             Work::CloseSlots => {

@@ -187,13 +187,16 @@ fn a_node_that_cannot_rely_on_its_users_serves_no_data_but_can_be_looked_at() {
     play(&mut client, "ACL SETUSER app => OK");
     test.end_lease();
     crate::test_node::wait_until("the node is in doubt", || {
-        client.call("DBSIZE").starts_with("CLUSTERDOWN Most voters")
+        client.call("DBSIZE").starts_with("CLUSTERDOWN This node cannot tell")
     });
     play(
         &mut client,
         "PUBLISH a b => CLUSTERDOWN…\nKEYS * => CLUSTERDOWN…\nPING => PONG\nCONFIG GET hz => [hz 10]",
     );
-    play(&mut client, "SYNC => CLUSTERDOWN Most voters…\nHF.ARCHIVE BACKUP => CLUSTERDOWN Most voters…");
+    play(
+        &mut client,
+        "SYNC => CLUSTERDOWN This node cannot tell…\nHF.ARCHIVE BACKUP => CLUSTERDOWN This node cannot tell…",
+    );
     assert!(client.call("CONFIG SET archive-keep 1").contains("can't set protected config"));
     let (here, elsewhere) = (([10, 0, 0, 1], 1).into(), ([10, 0, 0, 2], 1).into());
     client.session.info = test.node.clients.connect(elsewhere, here, 0);

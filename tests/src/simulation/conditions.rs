@@ -1,0 +1,53 @@
+//! What a run has to live with until its data are compared: slow disks, long links, busy processors, and a
+//! long history of the metadata group. These are no faults, so the cluster has to become whole under them.
+
+use std::time::Duration;
+
+/// The longest sync, round trip and pause that a run may get, ms.
+const SYNC_MS_MAX: u64 = 2000;
+const ROUND_TRIP_MS_MAX: u64 = 150;
+const PAUSE_MS_MAX: u64 = 400;
+/// The most entries that a run's history has: several of Raft's requests are needed to send them.
+const HISTORY_MAX: u64 = 300;
+/// One run in this many is slow. The others have the short node timeout, under which more goes wrong.
+const SLOW_ONE_IN: u32 = 3;
+
+/// The conditions of a run. The default is a fast machine.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Conditions {
+    /// How long a sync of a log takes.
+    pub sync: Duration,
+    /// What is added to the round trip between two machines.
+    pub round_trip: Duration,
+    /// Each node stands still about once in two seconds, for up to this long.
+    pub pause: Duration,
+    /// Entries that are added to the metadata group's log before the first fault.
+    pub history: u64,
+}
+
+impl Conditions {
+    /// Random conditions. Each is often absent, and often at its worst.
+    pub fn pick(rng: &mut fastrand::Rng) -> Self {
+        let is_slow = rng.u32(..SLOW_ONE_IN) == 0;
+        let mut up_to = |most: u64| [0, most, rng.u64(..=most), rng.u64(..=most / 4)][rng.usize(..4)];
+        let history = up_to(HISTORY_MAX);
+        let [sync, round_trip, pause] = [SYNC_MS_MAX, ROUND_TRIP_MS_MAX, PAUSE_MS_MAX]
+            .map(|most| Duration::from_millis(if is_slow { up_to(most) } else { 0 }));
+        Self { sync, round_trip, pause, history }
+    }
+
+    /// Whether disks, links or processors are slow.
+    pub fn are_slow(self) -> bool {
+        !(self.sync + self.round_trip + self.pause).is_zero()
+    }
+
+    /// The time for something that may take `fast` on a fast machine, and needs several decisions of the
+    /// metadata group.
+    pub fn stretch(self, fast: Duration) -> Duration {
+        if self.are_slow() {
+            fast + Duration::from_secs(20) + 60 * (self.sync + self.round_trip)
+        } else {
+            fast
+        }
+    }
+}
