@@ -26,7 +26,7 @@ const SLOTS: usize = holdfast_ids::SLOT_COUNT as usize;
 /// Time between two questions about a move.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a new node may take to become a member of the cluster.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How to reach the cluster.
 #[derive(Args)]
