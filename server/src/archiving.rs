@@ -15,6 +15,7 @@ use holdfast_storage::platform::threads::{self, JoinHandle};
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 use crate::archive_state::{BackupObject, Health, Report};
+use crate::archived_setup::ArchivedSetup;
 use crate::config::Config;
 use crate::node::Node;
 use crate::platform;
@@ -212,6 +213,8 @@ fn upload(node: &Node) {
 /// An archive that is open.
 struct Archive {
     uploader: Uploader,
+    objects: Arc<dyn Objects>,
+    setup: ArchivedSetup,
     /// A check has a thread of its own: its listing may take longer than `archive-delay`.
     checking: Option<JoinHandle<Result<Findings>>>,
 }
@@ -219,17 +222,21 @@ struct Archive {
 impl Archive {
     fn open(url: &str, key_file: &str) -> Result<Self> {
         let objects = holdfast_archive::platform::open(url, true, key_file)?;
-        Ok(Self { uploader: Uploader::new(objects), checking: None })
+        let uploader = Uploader::new(objects.clone());
+        Ok(Self { uploader, objects, setup: ArchivedSetup::default(), checking: None })
     }
 
     fn step(&mut self, node: &Node, config: &Config) -> Result<bool> {
         if node.archive.is_asked.swap(false, Relaxed) {
             self.uploader.hurry();
+            self.setup.keeper.hurry();
         }
         if let Some(thread) = self.checking.take_if(|thread| thread.is_finished()) {
             let panicked = |_| Err(ArchiveError::Node("the check of the archive has panicked".into()));
             self.uploader.take(thread.join().unwrap_or_else(panicked));
         }
+        // First, so that a reader finds it with the log. The log does not wait if it fails.
+        let setup = self.setup.step(node, &*self.objects, self.uploader.progress.stretch);
         let has_more = self.uploader.step(&node.store, &|| role(node), settings(config))?;
         if let Some(check) = self.uploader.next_check(&node.store, settings(config)) {
             match threads::spawn("archive-check", move || check.run()) {
@@ -240,7 +247,7 @@ impl Archive {
                 }
             }
         }
-        Ok(has_more)
+        setup.map(|()| has_more)
     }
 }
 
@@ -334,7 +341,9 @@ fn back_up(node: &Node, client: &Arc<ToClient>) -> Result<()> {
         Settings { delay_ms: 1000, index_bytes: u64::MAX, is_backup: true, keep_ms: None, reading: 0 },
         platform::monotonic_ms(),
     );
+    let mut setup = ArchivedSetup::default();
     while !client.0.is_closed() {
+        setup.step(node, &**client, uploader.progress.stretch)?;
         let uploaded = uploader.progress.uploaded_objects;
         let has_more = uploader.step(&node.store, &|| role(node), settings)?;
         let (stretch, archived) = (uploader.progress.stretch, uploader.progress.archived);

@@ -92,6 +92,8 @@ pub mod monitors;
 pub mod route;
 /// The node: state that all workers share.
 pub mod node;
+/// Gives the archive the users and the configuration.
+pub mod archived_setup;
 /// Uploads to the archive, and makes backups.
 pub mod archiving;
 /// Checks that a client's user may run a command, or log in.

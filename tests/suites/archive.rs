@@ -7,6 +7,9 @@ mod encryption;
 /// Second writers, damage, and deleted values.
 #[path = "archive/distrust.rs"]
 mod distrust;
+/// `holdfast undo`, and what a restore takes.
+#[path = "archive/undo.rs"]
+mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -179,6 +179,8 @@ pub struct Archive {
     pub catalogs: Vec<Catalog>,
     /// The cluster of the node that was asked, if that uploads to this archive.
     pub running: Option<ClusterId>,
+    /// The operator has named the cluster.
+    is_chosen: bool,
 }
 
 impl ArchiveOptions {
@@ -231,7 +233,12 @@ impl ArchiveOptions {
             "{url} has no archive and no backup{}",
             if self.cluster.is_some() { " of this --cluster" } else { "" }
         );
-        Ok(Archive { url, catalogs, running: asked.and_then(|asked| asked.text("cluster").parse().ok()) })
+        Ok(Archive {
+            url,
+            catalogs,
+            is_chosen: self.cluster.is_some(),
+            running: asked.and_then(|asked| asked.text("cluster").parse().ok()),
+        })
     }
 }
 
@@ -249,6 +256,24 @@ impl Archive {
             bail!("the shard {shard} has more than one timeline. {advice}\n\n{}", self.contents());
         }
         Ok(self.catalogs.remove(0))
+    }
+
+    /// The cluster whose data are meant. `own` is that of the node that the operator has named. Another one
+    /// is taken without --cluster only if it is alone in the archive, and that node does not upload there.
+    ///
+    /// # Errors
+    /// When the operator has to choose.
+    pub fn meant(&self, own: Option<ClusterId>) -> Result<&Catalog> {
+        match (self.catalogs.iter().find(|catalog| Some(catalog.cluster) == own), &self.catalogs[..]) {
+            (Some(catalog), _) => Ok(catalog),
+            (None, [only]) if self.is_chosen || own.is_none() || self.running != own => Ok(only),
+            (None, [_]) => bail!(
+                "{} has nothing of this cluster, but it has another one. If that is meant, name it with --cluster ID\n\n{}",
+                self.url,
+                self.contents()
+            ),
+            (None, _) => bail!("{}", self.several()),
+        }
     }
 
     /// Forgets the other clusters, if one is like this.

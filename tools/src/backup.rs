@@ -11,6 +11,7 @@ use clap::Args;
 use holdfast_archive::contents::{self, Mark, ShardBytes};
 use holdfast_archive::names::{self, Object};
 use holdfast_archive::objects::Objects;
+use holdfast_archive::setup;
 use holdfast_ids::{ClusterId, Lsn};
 use holdfast_server::time::utc;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -60,7 +61,10 @@ pub fn backup(arguments: &BackupArguments) -> Result<()> {
     let objects = arguments.keys.open(url, true, Some(&first))?;
     let name = |mark: &Mark| format!("backup-{}", utc(mark.at_ms).replace(['-', ':'], ""));
     let name = make(masters, &arguments.login, objects, cluster, &name, None)?;
-    print_line(format!("To bring it back: holdfast restore --archive {url} --until {name} --into HOST:PORT"));
+    print_line(format!(
+        "To bring it back: holdfast restore --archive {url} --cluster {cluster:.8} --until {name} --into HOST:PORT",
+        cluster = cluster.to_string()
+    ));
     Ok(())
 }
 
@@ -158,6 +162,10 @@ impl Backup {
             else {
                 continue;
             };
+            if setup::is_name(&name) {
+                self.objects.put(&name, bytes)?;
+                continue;
+            }
             let (stretch, object) = names::parse(&name)
                 .with_context(|| format!("{} has sent an object {name:?}", master.address))?;
             self.bar.inc(bytes.len() as u64);

@@ -74,8 +74,8 @@ struct Lane {
 /// Prints the changes.
 ///
 /// # Errors
-/// When the archive is damaged or has deleted what is next, or the output is closed. It waits for a storage
-/// that does not answer.
+/// When a key of the archive is wrong, or the output is closed. It waits for a storage that does not answer,
+/// and prints a gap for log that is missing or damaged.
 pub fn feed(arguments: &FeedArguments, out: &mut dyn Write) -> Result<()> {
     let mut lanes = arguments.resume.as_deref().map(read_positions).transpose()?.unwrap_or_default();
     let mut archive = arguments.from.open(None)?;
@@ -201,10 +201,19 @@ impl Lane {
         out: &mut dyn Write,
     ) -> Result<Option<(u64, bool)>> {
         loop {
-            if let Some(record) = self.records.as_mut().map(Records::peek).transpose()?.flatten() {
-                return Ok(Some((record.header.wall_clock_ms, WriterNumber::of(&record.header).is_move())));
-            }
             let mut gap = |why: &str| writeln!(out, "{}", json!({ "shard": shard.to_string(), "gap": why }));
+            let damage = match self.records.as_mut().map(Records::peek).transpose() {
+                Ok(Some(Some(record))) => {
+                    return Ok(Some((
+                        record.header.wall_clock_ms,
+                        WriterNumber::of(&record.header).is_move(),
+                    )));
+                }
+                Ok(_) => None,
+                Err(error @ ArchiveError::Damaged { .. }) => Some(error),
+                Err(error) => return Err(error.into()),
+            };
+            self.records = None;
             let own = self.position.map(|(number, ..)| number);
             let Some(stretch) =
                 catalog.of_shard(shard).find(|stretch| own.is_none_or(|own| stretch.id.number >= own))
@@ -214,10 +223,22 @@ impl Lane {
             let from = self.place(stretch, since_ms, &mut gap)?;
             // Of a later stretch, too, which may have no log yet.
             self.complete_ms = catalog.of_shard(shard).map(Stretch::last_ms).max().unwrap_or_default();
-            if from < stretch.end() {
-                self.records =
-                    Some(Records::new(&catalog.objects, stretch.id, &stretch.between(from, stretch.end())?));
+            let rest = &stretch.pieces[stretch.pieces.partition_point(|piece| piece.end <= from)..];
+            if let Some(run) = rest.chunk_by(|one, next| one.end == next.first).next() {
+                match damage {
+                    _ if from < run[0].first => {
+                        self.skip_to(run[0].first, "their objects are missing", &mut gap)?
+                    }
+                    Some(error) => self.skip_to(run[0].end, &error.to_string(), &mut gap)?,
+                    None => {
+                        let pieces = stretch.between(from, run[run.len() - 1].end)?;
+                        self.records = Some(Records::new(&catalog.objects, stretch.id, &pieces));
+                    }
+                }
                 continue;
+            }
+            if let Some(said) = stretch.complete.as_ref().filter(|_| stretch.check_end().is_err()) {
+                self.skip_to(Lsn(said.lsn), "their objects are missing", &mut gap)?;
             }
             let Some(next) =
                 catalog.of_shard(shard).find(|next| next.id > stretch.id && !next.pieces.is_empty())
@@ -227,6 +248,22 @@ impl Lane {
             gap("the archive has a gap here, or the shard went back to older data")?;
             *self = Self { position: Some((next.id.number, next.first().0, 0)), ..Self::default() };
         }
+    }
+
+    /// Goes on at this LSN, because the log before it cannot be read. That is a gap, unless it was printed.
+    fn skip_to(
+        &mut self,
+        lsn: Lsn,
+        why: &str,
+        gap: &mut dyn FnMut(&str) -> std::io::Result<()>,
+    ) -> Result<()> {
+        if let Some(position) = self.position.as_mut().filter(|(_, printed, _)| *printed < lsn.0) {
+            gap(&format!("the changes from LSN {} to {lsn} cannot be read: {why}", position.1))?;
+            *position = (position.0, lsn.0, 0);
+        }
+        // The notes of writers may be among them.
+        (self.read, self.changes) = (Some(lsn), ChangeReader::default());
+        Ok(())
     }
 
     /// Where reading goes on in this stretch.
@@ -245,16 +282,22 @@ impl Lane {
                 // The beginning of a stretch that is new may not be known yet.
                 return Ok(stretch.end());
             }
-            let from = notes_from(since_ms);
+            let mut from = notes_from(since_ms);
+            if from == stretch.first() {
+                // The log that an index needs is missing if it begins later.
+                let needed = stretch.indexes.first().filter(|index| index.at_ms >= since_ms);
+                from = needed.map_or(from, |index| index.from.min(from));
+            }
             (self.position, self.read) = (Some((stretch.id.number, from.0, 0)), Some(from));
             return Ok(from);
         };
-        let is_kept =
-            number == stretch.id.number && (Lsn(lsn) >= stretch.first() || stretch.pieces.is_empty());
-        ensure!(
-            is_kept,
-            "the archive no longer has the changes that are next: they are older than archive-keep, or it was emptied. Begin anew, without this --resume file"
-        );
+        if number != stretch.id.number {
+            gap(
+                "the archive no longer has the changes that are next: they are older than archive-keep, or it was emptied",
+            )?;
+            *self = Self::default();
+            return self.place(stretch, since_ms, gap);
+        }
         let newer = stretch.pieces.get(stretch.pieces.partition_point(|piece| piece.name.epoch.0 <= epoch));
         if let Some(newer) = newer.filter(|newer| epoch > 0 && newer.first.0 < lsn) {
             gap(&format!(

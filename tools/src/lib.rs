@@ -1,7 +1,7 @@
 //! The `holdfast` command: a local cluster (`up`, `down`), the state of a cluster (`status`), keys from
-//! elsewhere (`import`), past moments (`restore`, `mark`, `backup`, `feed`), the offline log tool (`wal`),
-//! slots and recovery of a cluster (`cluster`), damaged logs (`salvage`). It is a library, so that the tests
-//! run the same entry point. Modules in layer order, lowest first.
+//! elsewhere (`import`), past moments (`restore`, `undo`, `mark`, `backup`, `feed`), the offline log tool
+//! (`wal`), slots and recovery of a cluster (`cluster`), damaged logs (`salvage`). It is a library, so that
+//! the tests run the same entry point. Modules in layer order, lowest first.
 
 /// Keeps the files that the program makes from other users.
 mod permissions;
@@ -15,6 +15,8 @@ pub mod print;
 pub mod progress;
 /// Finds a cluster's archive, and has its masters bring it up to date.
 pub mod archives;
+/// The words by which `wal diff` names an accident for `undo`.
+pub mod accident;
 /// `holdfast wal`: the offline log tool.
 pub mod wal;
 /// `holdfast up` and `holdfast down`: a local cluster.
@@ -23,7 +25,7 @@ pub mod up;
 pub mod status;
 /// `holdfast import`: copies keys into a cluster.
 pub mod import;
-/// `holdfast restore`: brings back a past moment.
+/// `holdfast restore` and `holdfast undo`: bring back a past moment, or what an accident has removed.
 pub mod restore;
 /// `holdfast mark`: names the present moment.
 pub mod mark;
@@ -66,6 +68,8 @@ enum Verb {
     Import(Box<import::ImportArguments>),
     /// Bring back keys as they were at a past moment, from the archive or a backup
     Restore(Box<restore::RestoreArguments>),
+    /// Bring back exactly what a flush or one writer has deleted; `holdfast wal diff` prints the command
+    Undo(Box<restore::UndoArguments>),
     /// Make one backup of a running cluster, as of one moment
     Backup(backup::BackupArguments),
     /// Give the present moment a name in the archive, exactly over all shards
@@ -114,6 +118,7 @@ pub fn main() -> ExitCode {
         },
         Verb::Import(arguments) => import::import(&arguments),
         Verb::Restore(arguments) => restore::restore(&arguments),
+        Verb::Undo(arguments) => restore::undo(&arguments),
         Verb::Backup(arguments) => backup::backup(&arguments),
         Verb::Archive(arguments) => archive_repair::archive(&arguments),
         Verb::Mark(arguments) if arguments.keep.is_some() => backup::kept_mark(&arguments),

@@ -11,29 +11,35 @@ mod into_cluster;
 mod into_directory;
 /// What `--verify` checks besides the moment.
 mod every_object;
+/// The users and the configuration of a moment.
+mod setup;
+/// Finds the keys that an accident has removed.
+mod removed;
+/// `holdfast undo`.
+mod undo;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::{ArgGroup, Args};
 use holdfast_archive::catalog::Catalog;
 use holdfast_archive::restore::{Rehearsal, bytes_to_read, rounds};
 use holdfast_ids::SlotId;
-use holdfast_server::config::value_kind;
-use holdfast_server::platform::available_memory_bytes;
 use holdfast_server::time::utc;
 use holdfast_storage::platform::clock::wall_clock_ms;
 
 use crate::archives::{ArchiveOptions, short};
 use crate::print::{counted, grouped, print_line};
 use crate::progress::new_bar;
-use reading::{Reading, Wanted};
+use reading::{Memory, Reading, Source as _, Wanted};
+use setup::{Setups, Users};
+pub use undo::{UndoArguments, undo};
 
 /// Arguments of `holdfast restore`.
 #[derive(Args)]
-#[command(group = ArgGroup::new("target").args(["into", "dir", "verify"]).required(true))]
+#[command(group = ArgGroup::new("target").args(["into", "dir", "verify", "show_config"]).required(true))]
 pub struct RestoreArguments {
     /// The moment: '2026-12-23 14:02:59' (UTC, or with +01:00), -10m for ten minutes ago, or the name of a
     /// mark or a backup. Default: the newest that there is
@@ -51,6 +57,13 @@ pub struct RestoreArguments {
     /// Rehearse: restore everything, compare it with newer images, keep nothing. Exits with 1 on a difference
     #[arg(long, conflicts_with_all = ["pattern", "only"])]
     verify: bool,
+    /// Print the masters' configuration without its secrets, and the names of the users
+    #[arg(long)]
+    show_config: bool,
+    /// Bring back missing users, and no keys; --only and --pattern choose them. A restore of all keys into
+    /// another cluster brings them anyway
+    #[arg(long, conflicts_with_all = ["dir", "verify", "show_config", "database", "list_kept", "raise_tokens"])]
+    users: bool,
     /// Only keys that match this pattern, as SCAN's MATCH
     #[arg(long)]
     pattern: Option<String>,
@@ -72,17 +85,10 @@ pub struct RestoreArguments {
     /// For a new cluster whose clients use HF.LOCK: its fencing tokens begin above those of the old one
     #[arg(long, conflicts_with_all = ["verify", "dry_run", "pattern", "only"])]
     raise_tokens: bool,
-    /// About how much memory this program may take, such as 4gb; default: half of what is available
-    #[arg(long, value_name = "BYTES", value_parser = parse_memory)]
-    memory: Option<u64>,
+    #[command(flatten)]
+    memory: Memory,
     #[command(flatten)]
     from: ArchiveOptions,
-}
-
-fn parse_memory(text: &str) -> Result<u64, &'static str> {
-    value_kind::memory(text)
-        .filter(|bytes| *bytes >= 1 << 20)
-        .ok_or("give at least 1mb, such as 512mb or 4gb")
 }
 
 /// Does what the arguments say, and prints how it has gone.
@@ -94,36 +100,57 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
     if let Some(directory) = &arguments.dir {
         into_directory::check(directory)?;
     }
-    let mut archive = arguments.from.open(arguments.into.as_deref())?;
-    // The cluster of --into may be a new one that replaces the one that is meant.
-    let running = archive.running.filter(|_| arguments.verify || arguments.from.node.is_some());
-    archive.prefer(|catalog| Some(catalog.cluster) == running);
-    let chosen = moment::choose(&archive, arguments.until.as_deref(), arguments.before_flush)?;
+    let (archive, login) = (arguments.from.open(arguments.into.as_deref())?, &arguments.from.login);
+    let target = arguments.into.as_ref().and_then(|address| into_cluster::cluster_at(address, login));
+    let own = match &arguments.from.node {
+        Some(address) => into_cluster::cluster_at(address, login),
+        // The cluster of --into may be a new one that replaces the one that is meant.
+        None if arguments.into.is_some() && arguments.until.is_none() && archive.catalogs.len() > 1 => None,
+        None if arguments.into.is_some() => target,
+        None => archive.running.filter(|_| arguments.verify || arguments.from.archive.is_none()),
+    };
+    let catalog = archive.meant(own)?;
+    let chosen = moment::choose(&archive, catalog, arguments.until.as_deref(), arguments.before_flush)?;
     chosen.lines.iter().for_each(print_line);
+    let setups = Setups::read(&*catalog.objects, &chosen.cuts, arguments.until.is_none());
+    if arguments.show_config {
+        return setups.show();
+    }
     let reading = Reading {
         objects: chosen.catalog.objects.clone(),
         cuts: chosen.cuts,
         wanted: Wanted::new(arguments.pattern.as_deref(), &arguments.only),
         databases: arguments.database.clone(),
-        memory_bytes: arguments.memory.unwrap_or_else(|| available_memory_bytes() / 2),
+        database_count: setups.latest().ok().map(|setup| setup.databases),
+        memory_bytes: arguments.memory.bytes(),
     };
+    let users = Users { wanted: &reading.wanted, replaces: arguments.replace, is_dry: arguments.dry_run };
     match (&arguments.into, &arguments.dir) {
+        (Some(address), _) if arguments.users => users.restore(setups.latest()?, address, login)?,
         (Some(address), _) => {
             let terms = into_cluster::Terms {
                 replaces: arguments.replace,
                 is_dry: arguments.dry_run,
                 raises_tokens: arguments.raise_tokens,
             };
-            into_cluster::restore(
-                &reading,
-                address,
-                &arguments.from.login,
-                terms,
-                arguments.list_kept.as_deref(),
-            )?;
+            into_cluster::restore(&reading, address, login, terms, arguments.list_kept.as_deref())?;
+            // In its own cluster a user that is missing was deleted on purpose.
+            if reading.is_all() && target != Some(catalog.cluster) {
+                let users = Users { replaces: false, ..users };
+                let restored = setups.latest().and_then(|setup| users.restore(setup, address, login));
+                restored.context("the keys are done, but the users are not; --users tries only them")?;
+                print_line("The configuration is not restored; --show-config prints it");
+            }
         }
-        (None, Some(directory)) => into_directory::restore(&reading, directory, arguments.raise_tokens)?,
+        (None, Some(directory)) => {
+            let setup = setups.latest().ok().filter(|_| reading.is_all());
+            into_directory::restore(&reading, directory, arguments.raise_tokens, setup)?;
+            if reading.is_all() {
+                setups.latest().context("the directory has the keys, but no users")?;
+            }
+        }
         (None, None) => {
+            setups.check()?;
             verify(&reading, chosen.catalog)?;
             match arguments.until {
                 Some(_) => print_line("Other moments were left out: without --until all are checked"),

@@ -5,6 +5,7 @@
 use holdfast_storage::mutation::{DeleteReason, Mutation, SmallList};
 use holdfast_storage::number::parse_i64;
 use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::types::ValueRef;
 
 use crate::command_table::arguments::{integer, is};
 use crate::command_table::errors::CommandError;
@@ -21,6 +22,16 @@ fn holder<'d>(data: &'d LockedSlots<'_>, name: &[u8]) -> CommandResult<Option<(&
     let holder = hash.get(OWNER).zip(hash.get(TOKEN).and_then(parse_i64));
     let no_lock = "ERR the key holds a hash that is no lock of HF.LOCK";
     holder.map(Some).ok_or(CommandError::Text(no_lock.into()))
+}
+
+/// Whether a key with this value and expiry is a lock as HF.LOCK makes it. A restore leaves such keys out:
+/// their tokens may have been superseded since.
+pub fn is_lock(value: ValueRef<'_>, expiry_ms: Option<u64>) -> bool {
+    let ValueRef::Hash(hash) = value else { return false };
+    expiry_ms.is_some()
+        && hash.len() == 2
+        && hash.contains(OWNER)
+        && hash.get(TOKEN).and_then(parse_i64).is_some()
 }
 
 /// Whether the lock at `name` is held with this token.

@@ -175,6 +175,11 @@ impl SharedConfig {
         self.snapshot().min_replicas_to_write
     }
 
+    /// The lines of all directives that differ from their defaults, without secrets.
+    pub fn public_lines(&self) -> Vec<String> {
+        self.values.lock().lines_that_differ(&Values::default())
+    }
+
     /// CONFIG GET: all names that match one of the patterns, older names included, with their values.
     /// Secrets that the caller may not see are left out.
     pub fn get(&self, patterns: &[&[u8]], caller: Caller) -> Vec<(&'static str, String)> {

@@ -45,7 +45,7 @@ pub fn command(
     context: &mut DataContext<'_, '_>,
     entrance: &Rc<Entrance>,
 ) -> CommandResult<Next> {
-    let (Some(kind), Some(_)) = (Kind::of(id), &node.cluster) else { return Err(CommandError::Partitioned) };
+    let kind = Kind::of(id).ok_or(CommandError::Partitioned)?;
     let DataContext { arguments, data, rng, .. } = context;
     let key = arguments[if kind == Kind::Memory { 2 } else { 1 }];
     let directory = Directory::of_value(data.peek(key)).ok_or(CommandError::Partitioned)?;

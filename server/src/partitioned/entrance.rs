@@ -101,14 +101,14 @@ impl Caller {
     /// for each master the answers to its questions. Leaves out questions about slots without a master, and
     /// those that this master may still get (`may_come`).
     fn send(&self, questions: &Questions, open: Vec<usize>, may_come: &SentBefore) -> Vec<Sent> {
-        let Some(cluster) = &self.node.cluster else { return Vec::new() };
-        let view = cluster.view();
+        // A node without a cluster has sets only from a restore, and all parts that there are.
+        let view = self.node.cluster.as_ref().map(|cluster| cluster.view());
         let mut batches: BTreeMap<Option<NodeId>, Vec<usize>> = BTreeMap::new();
         for number in open {
-            let master = match view.owner(questions.slot(number)) {
-                Owner::Me(_) => None,
-                Owner::MyMaster(route) | Owner::Other(route) => Some(route.master),
-                Owner::Unassigned => continue,
+            let master = match view.as_ref().map(|view| view.owner(questions.slot(number))) {
+                None | Some(Owner::Me(_)) => None,
+                Some(Owner::MyMaster(route) | Owner::Other(route)) => Some(route.master),
+                Some(Owner::Unassigned) => continue,
             };
             if may_come.get(&number) != Some(&master) {
                 batches.entry(master).or_default().push(number);

@@ -242,12 +242,13 @@ type Names = BTreeMap<SetId, (DatabaseId, Box<[u8]>)>;
 /// The sets that no key names any more, by the slots of this master in which they were created.
 async fn ended_sets(node: &Node, names: &mut Names) -> Vec<(SlotId, Vec<Directory>)> {
     let (slots, mut ended, mut searched) = (node.store.slots(), Vec::new(), 0);
-    let Some(cluster) = &node.cluster else { return ended };
-    if slots.counts_of(DatabaseId::PARTS).0 == 0 {
+    if slots.counts_of(DatabaseId::PARTS).0 == 0 || node.is_replica() {
         return ended;
     }
-    let view = cluster.view();
-    for id in SlotId::all().filter(|id| matches!(view.owner(*id), Owner::Me(_))) {
+    let view = node.cluster.as_ref().map(|cluster| cluster.view());
+    for id in
+        SlotId::all().filter(|id| view.as_ref().is_none_or(|view| matches!(view.owner(*id), Owner::Me(_))))
+    {
         slots.with(id, |slot| {
             if slot.move_state() == MoveState::None {
                 let (sets, keys) = ended_in(slot, names);

@@ -45,6 +45,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use holdfast_ids::DatabaseId;
 use holdfast_replication::links::connect::BusConnection;
 use holdfast_storage::slots::LockedSlots;
 
@@ -61,7 +62,8 @@ use crate::session::Session;
 /// have ended. Must be called in a task of the worker.
 pub fn hook_into(node: &Arc<Node>, scratch: &mut RunScratch) {
     let entrance = connect(node, scratch);
-    if node.cluster.is_some() && !node.deletes_ended_sets.swap(true, Ordering::Relaxed) {
+    let may_have_sets = node.cluster.is_some() || node.store.slots().counts_of(DatabaseId::PARTS).0 > 0;
+    if may_have_sets && !node.deletes_ended_sets.swap(true, Ordering::Relaxed) {
         tokio::task::spawn_local(lifetime::delete_ended_sets(node.clone(), entrance));
     }
 }

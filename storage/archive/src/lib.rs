@@ -14,6 +14,8 @@ pub mod platform;
 pub mod names;
 /// FORMAT: the contents of the objects.
 pub mod contents;
+/// FORMAT: the users and the configuration.
+pub mod setup;
 /// One unbroken stretch of a shard's log, with its indexes.
 pub mod stretch;
 /// Which stretches of a shard follow each other, and which have forked.

@@ -263,7 +263,10 @@ fn at_mark(catalog: &Catalog, shard: ShardId, lsn: Lsn, epoch: Epoch, mark: &Mar
 }
 
 /// The cut at this LSN, from the best index that reaches it.
-pub(crate) fn cut_at(catalog: &Catalog, stretch: &Stretch, lsn: Lsn, at_ms: u64) -> Result<Cut> {
+///
+/// # Errors
+/// When objects that it needs are missing or damaged.
+pub fn cut_at(catalog: &Catalog, stretch: &Stretch, lsn: Lsn, at_ms: u64) -> Result<Cut> {
     let usable = &stretch.indexes[..stretch.indexes.partition_point(|index| index.end <= lsn)];
     let best = usable
         .iter()

@@ -185,6 +185,14 @@ pub fn restore(
     Ok(restored)
 }
 
+/// These slots as one shard had them at its cut, whether it served them or not. They must be ascending.
+///
+/// # Errors
+/// As [`restore`].
+pub fn shard_at(objects: &Arc<dyn Objects>, cut: &Cut, slots: &[SlotId]) -> Result<Vec<Slot>> {
+    Ok(replay(objects, cut, slots, None, &mut |_| ())?.into_iter().map(|traced| traced.data).collect())
+}
+
 /// One shard's slots at its cut. With `up_to` each ends at the record that this index has of it.
 fn replay(
     objects: &Arc<dyn Objects>,

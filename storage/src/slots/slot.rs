@@ -420,6 +420,18 @@ impl Slot {
         self.apply_record(record, None)
     }
 
+    /// Applies one mutation of a record to a slot that belongs to no node. The slot's sequence stays.
+    ///
+    /// # Errors
+    /// When the mutation contradicts the slot's state.
+    pub fn replay_mutation(
+        &mut self,
+        database: DatabaseId,
+        mutation: &Mutation<'_>,
+    ) -> Result<(), ApplyError> {
+        self.apply(database, mutation).map(drop)
+    }
+
     /// Takes the clients' data out of a slot that belongs to no node. [`DatabaseId::SYSTEM`] stays.
     pub fn take_keys(&mut self) -> Self {
         let mut taken =

@@ -8,7 +8,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_ids::DatabaseId;
+use holdfast_ids::{ClusterId, DatabaseId, ShardId};
+use holdfast_server::commands::locks::is_lock;
 use holdfast_server::library_format;
 use holdfast_server::partitioned::place::score_to_bytes;
 use holdfast_server::partitioned_set::Directory;
@@ -17,12 +18,13 @@ use holdfast_storage::redis_payload;
 use holdfast_storage::types::ValueRef;
 use redis::{Cmd, RedisResult, Value};
 
-use super::reading::{Extras, Key, Reading};
+use super::reading::{Extras, Key, Source};
+use crate::archives::Position;
 use crate::import::connections::{REFUSED, Target, answer_of, command, longest_argument, text_of};
 use crate::import::extras::load_libraries;
 use crate::import::partitioned::{AT_ONCE, Listed, copy_part, is_occupied, restore_key};
 use crate::login::Login;
-use crate::nodes::{NodeClient, masters};
+use crate::nodes::{NodeClient, masters, parse_address};
 use crate::print::{counted, grouped, print_line, quoted};
 
 /// A batch has at most this many keys, and about this many bytes.
@@ -33,6 +35,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const PASSING: [&str; 5] = ["MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN", "LOADING"];
 /// So many names of keys are shown.
 const EXAMPLES: usize = 3;
+/// A dry run shows so many of the keys that would come back.
+const DRY_EXAMPLES: u64 = 20;
 
 /// What the operator wants.
 #[derive(Clone, Copy)]
@@ -48,6 +52,7 @@ struct Entry {
     payload: Vec<u8>,
     /// ms since 1970; 0: it does not expire.
     expiry_ms: u64,
+    is_written_since: bool,
 }
 
 /// A partitioned sorted set. Its parts are in other slots, so it waits until all keys are read.
@@ -56,6 +61,7 @@ struct Set {
     name: Vec<u8>,
     directory: Directory,
     expiry_ms: Option<u64>,
+    is_written_since: bool,
 }
 
 struct Sender {
@@ -69,6 +75,9 @@ struct Sender {
     missing: u64,
     existing: u64,
     expired: u64,
+    /// Keys that are missing because they were written again since, and then deleted or expired.
+    ended_again: u64,
+    locks: u64,
     /// Some of the keys that exist.
     examples: Vec<String>,
     /// Gets the names of all of them.
@@ -77,8 +86,48 @@ struct Sender {
     refused: (u64, String),
 }
 
+/// The cluster of this node, if the node says it.
+pub(super) fn cluster_at(address: &str, login: &Login) -> Option<ClusterId> {
+    let (host, port) = parse_address(address).ok()?;
+    let mut node = NodeClient::connect(&host, port, login).ok()?;
+    Position::ask(&mut node, "POSITION").ok()?.text("cluster").parse().ok()
+}
+
+/// Says that locks were left out, if any were.
+pub(super) fn print_locks(count: u64) {
+    if count > 0 {
+        print_line(format!(
+            "Left out: {} of HF.LOCK. Their tokens may have been superseded, so their holders must take them again",
+            counted(count, "lock")
+        ));
+    }
+}
+
+/// Checks, before anything is written, that these masters have all databases that the keys need.
+fn check_databases(source: &dyn Source, masters: &[(String, u16)], login: &Login) -> Result<()> {
+    let mut numbers: Vec<u8> = (0..=u8::MAX).filter(|number| DatabaseId(*number).is_selectable()).collect();
+    let all = numbers.len();
+    // A master that does not answer is waited for later.
+    for mut master in masters.iter().filter_map(|(host, port)| NodeClient::connect(host, *port, login).ok()) {
+        numbers.truncate(numbers.partition_point(|number| {
+            let error =
+                master.call::<()>(&["SELECT", &number.to_string()]).err().map(|error| format!("{error:#}"));
+            !error.is_some_and(|text| text.contains("out of range") || text.contains("in cluster mode"))
+        }));
+    }
+    let lacking =
+        if numbers.len() < all { source.databases_from(numbers.len() as u8)? } else { BTreeSet::new() };
+    let Some(last) = lacking.last() else { return Ok(()) };
+    bail!(
+        "nothing was restored: there are keys in database {}, and the target has only {}. Set `databases`, or in a cluster `cluster-databases`, to {} on its nodes; or choose keys with `restore --database`",
+        Vec::from_iter(lacking.iter().map(u8::to_string)).join(", "),
+        counted(numbers.len() as u64, "database"),
+        last + 1
+    )
+}
+
 pub(super) fn restore(
-    reading: &Reading,
+    reading: &dyn Source,
     address: &str,
     login: &Login,
     terms: Terms,
@@ -87,6 +136,7 @@ pub(super) fn restore(
     let create = |path: &Path| File::create(path).with_context(|| format!("cannot write {}", path.display()));
     let kept = list.map(create).transpose()?.map(BufWriter::new);
     let all = masters(address, login)?.0;
+    check_databases(reading, &all, login)?;
     let mut sender = Sender {
         address: address.to_owned(),
         longest: longest_argument(&all, login),
@@ -97,6 +147,8 @@ pub(super) fn restore(
         missing: 0,
         existing: 0,
         expired: 0,
+        ended_again: 0,
+        locks: 0,
         examples: Vec::new(),
         kept,
         refused: (0, String::new()),
@@ -108,9 +160,9 @@ pub(super) fn restore(
             .into_iter()
             .try_for_each(|database| sender.send(database))?;
         sender.send_sets(reading)?;
-        if terms.is_dry { Ok(()) } else { sender.send_extras(&extras) }
+        sender.send_extras(&extras).map(|()| extras.libraries.len() as u64)
     });
-    match done {
+    let libraries = match done {
         Err(error) if sender.missing > 0 && !terms.is_dry => {
             bail!(
                 "{error:#}. {} had come back by then, and stay. When that is mended, the same command brings the rest",
@@ -118,10 +170,11 @@ pub(super) fn restore(
             )
         }
         done => done?,
-    }
+    };
     sender.kept.iter_mut().try_for_each(BufWriter::flush).context("cannot write the file of --list-kept")?;
     sender.report()?;
-    let has_any = sender.missing + sender.existing + sender.expired > 0;
+    let has_any =
+        sender.missing + sender.existing + sender.expired + sender.ended_again + sender.locks + libraries > 0;
     ensure!(
         has_any || reading.is_all(),
         "no such key existed then. --only takes a whole name, --pattern one with *; `holdfast wal history KEY` shows when a key existed"
@@ -142,8 +195,13 @@ impl Sender {
             return Ok(());
         }
         let is_alive = key.expiry_ms.is_none_or(|expiry_ms| expiry_ms > now_ms);
+        if is_alive && is_lock(key.value, key.expiry_ms) {
+            self.locks += 1;
+            return Ok(());
+        }
+        let is_written_since = key.is_written_since && !self.terms.replaces;
         if let Some(directory) = Directory::of_value(Some(key.value)).filter(|_| is_alive) {
-            self.sets.push(Set { database, name, directory, expiry_ms: key.expiry_ms });
+            self.sets.push(Set { database, name, directory, expiry_ms: key.expiry_ms, is_written_since });
             return Ok(());
         }
         let Some(payload) = is_alive.then(|| redis_payload::write(key.value, now_ms)).flatten() else {
@@ -152,7 +210,7 @@ impl Sender {
         };
         let (entries, bytes) = self.batches.entry(database).or_default();
         *bytes += payload.len();
-        entries.push(Entry { name, payload, expiry_ms: key.expiry_ms.unwrap_or(0) });
+        entries.push(Entry { name, payload, expiry_ms: key.expiry_ms.unwrap_or(0), is_written_since });
         if entries.len() >= BATCH.0 || *bytes >= BATCH.1 { self.send(database) } else { Ok(()) }
     }
 
@@ -202,6 +260,13 @@ impl Sender {
             .context("cannot write the file of --list-kept")
     }
 
+    fn note_missing(&mut self, name: &[u8]) {
+        self.missing += 1;
+        if self.terms.is_dry && self.missing <= DRY_EXAMPLES {
+            print_line(format!("missing: {}", quoted(&name[..name.len().min(100)])));
+        }
+    }
+
     fn note_refused(&mut self, name: &[u8], why: &str) {
         self.refused.0 += 1;
         if self.refused.1.is_empty() {
@@ -217,6 +282,8 @@ impl Sender {
             let is_there = there != Value::Int(0);
             if is_there && !self.terms.replaces {
                 self.note_existing(&entry.name)?;
+            } else if entry.is_written_since {
+                self.ended_again += 1;
             } else if entry.payload.len() > self.longest {
                 self.note_refused(&entry.name, "it is longer than the target's proto-max-bulk-len; restore it with --dir, and copy it from there with holdfast import");
             } else {
@@ -245,14 +312,14 @@ impl Sender {
                     bail!("the target answers {}", text_of(&answer))
                 }
                 _ if is_there => self.note_existing(&name)?,
-                _ => self.missing += 1,
+                _ => self.note_missing(&name),
             }
         }
         Ok(())
     }
 
     /// Gives each partitioned sorted set its key, and then the parts that the target lacks.
-    fn send_sets(&mut self, reading: &Reading) -> Result<()> {
+    fn send_sets(&mut self, reading: &dyn Source) -> Result<()> {
         let (mut sets, mut parts) = (std::mem::take(&mut self.sets), BTreeMap::new());
         // An alias needs its set.
         sets.sort_by_key(|set| set.directory.is_alias);
@@ -260,6 +327,10 @@ impl Sender {
         for set in &sets {
             let is_there =
                 self.run(set.database, &[command("EXISTS", &set.name)])?.context(REFUSED)? != [Value::Int(0)];
+            if set.is_written_since && !is_there {
+                self.ended_again += 1;
+                continue;
+            }
             let member = set.directory.to_member();
             let refusal = if self.terms.is_dry {
                 None
@@ -271,7 +342,7 @@ impl Sender {
                     self.note_refused(&set.name, why)
                 }
                 _ if is_there => self.note_existing(&set.name)?,
-                _ => self.missing += 1,
+                _ => self.note_missing(&set.name),
             }
             if refusal.is_some() || self.terms.is_dry {
                 continue;
@@ -294,9 +365,9 @@ impl Sender {
             let all = (0..set.directory.parts).map(|part| (set.directory.part_key(part), (*set, part)));
             parts.extend(all.filter(|(key, _)| self.terms.replaces || !open.contains_key(key)));
         }
-        let slots: BTreeSet<_> = parts.values().map(|(set, part)| set.directory.slot(*part)).collect();
+        let wanted: Vec<_> = parts.values().map(|(set, part)| (set.directory, *part)).collect();
         let (target, replaces, mut opened) = (&mut self.target, self.terms.replaces, BTreeSet::new());
-        reading.read(&slots, &mut |key| {
+        reading.read_parts(&wanted, &mut |key| {
             if key.database == DatabaseId::PARTS {
                 opened.insert(key.name.to_vec());
             }
@@ -357,14 +428,31 @@ impl Sender {
             .map(code)
             .collect::<Option<BTreeMap<_, _>>>()
             .context("a newer holdfast has stored a library of functions")?;
-        if libraries.is_empty() && !self.terms.raises_tokens {
+        if !libraries.is_empty() {
+            let names = Vec::from_iter(libraries.keys().map(String::as_str)).join(" ");
+            let come = if self.terms.is_dry { "would come" } else { "come" };
+            print_line(format!("These libraries of functions {come} back where they are missing: {names}"));
+        }
+        if self.terms.is_dry || libraries.is_empty() && !self.terms.raises_tokens {
             return Ok(());
         }
         self.find_masters();
+        let mut all = Vec::new();
         for (host, port) in &self.target.masters {
             let mut master = NodeClient::connect(host, *port, &self.target.login)?;
-            load_libraries(&mut master, &libraries, self.terms.replaces)
-                .context("functions were not restored")?;
+            let position =
+                (!extras.shards.is_empty()).then(|| Position::ask(&mut master, "POSITION")).transpose()?;
+            all.push((master, position.and_then(|position| position.text("shard").parse::<ShardId>().ok())));
+        }
+        let present: BTreeSet<ShardId> = all.iter().filter_map(|(_, shard)| *shard).collect();
+        for (mut master, shard) in all {
+            // A library of a shard that is gone goes to all.
+            let is_meant = |shards: &BTreeSet<ShardId>| {
+                !shards.is_subset(&present) || shard.is_some_and(|shard| shards.contains(&shard))
+            };
+            let mut own = libraries.clone();
+            own.retain(|name, _| extras.shards.get(name.as_bytes()).is_none_or(is_meant));
+            load_libraries(&mut master, &own, self.terms.replaces).context("functions were not restored")?;
             if self.terms.raises_tokens {
                 master.call::<()>(&["HF.ARCHIVE", "TOKENS", &extras.token.to_string()])?;
             }
@@ -379,11 +467,19 @@ impl Sender {
             (false, false) => ("were missing and have come back", "exist and stay"),
             (false, true) => ("were missing and have come back", "existed and were replaced"),
         };
-        let all = self.missing + self.existing + self.expired + self.refused.0;
+        let all =
+            self.missing + self.existing + self.expired + self.ended_again + self.locks + self.refused.0;
         let [all, missing, existing, expired] = [all, self.missing, self.existing, self.expired].map(grouped);
         print_line(format!(
             "{all} keys match: {missing} {come}, {existing} {exist}, {expired} have expired since"
         ));
+        print_locks(self.locks);
+        if self.ended_again > 0 {
+            print_line(format!(
+                "Left out: {} that clients wrote again since, and then deleted or let expire; --replace brings the old values",
+                counted(self.ended_again, "key")
+            ));
+        }
         if self.existing > 0 && !self.terms.replaces {
             print_line(format!(
                 "Keys that exist are not merged with their old values; --replace brings those, and --list-kept FILE names all. Such as: {}",

@@ -5,14 +5,18 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use holdfast_ids::DatabaseId;
+use holdfast_archive::setup::Setup;
+use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_server::commands::locks::is_lock;
 use holdfast_server::partitioned_set::Directory;
+use holdfast_server::users::lines::STORED_KEY;
 use holdfast_storage::data_dir::{DataDir, DataDirError};
 use holdfast_storage::platform::files::sync_directory;
 use holdfast_storage::store::NewDirectory;
 use holdfast_storage::types::{StringRef, ValueRef};
 
-use super::reading::Reading;
+use super::into_cluster::print_locks;
+use super::reading::{Reading, Source as _};
 use crate::print::{counted, print_line};
 
 /// Checks that the directory is missing or empty, but for what an interrupted restore has left.
@@ -29,7 +33,12 @@ pub(super) fn check(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn restore(reading: &Reading, directory: &Path, raises_tokens: bool) -> Result<()> {
+pub(super) fn restore(
+    reading: &Reading,
+    directory: &Path,
+    raises_tokens: bool,
+    setup: Option<&Setup>,
+) -> Result<()> {
     let unfinished = directory.join(NewDirectory::UNFINISHED);
     if unfinished.exists() {
         // This fails while another restore is writing there.
@@ -39,7 +48,7 @@ pub(super) fn restore(reading: &Reading, directory: &Path, raises_tokens: bool) 
         std::fs::remove_dir_all(&unfinished)
             .with_context(|| format!("cannot delete {}", unfinished.display()))?;
     }
-    let keys = match write(reading, &unfinished, raises_tokens) {
+    let keys = match write(reading, &unfinished, raises_tokens, setup) {
         Ok(keys) => keys,
         Err(error) if !unfinished.exists() || std::fs::remove_dir_all(&unfinished).is_ok() => {
             return Err(error);
@@ -65,9 +74,14 @@ pub(super) fn restore(reading: &Reading, directory: &Path, raises_tokens: bool) 
     Ok(())
 }
 
-fn write(reading: &Reading, root: &Path, raises_tokens: bool) -> Result<u64> {
+fn write(reading: &Reading, root: &Path, raises_tokens: bool, setup: Option<&Setup>) -> Result<u64> {
     let (mut directory, mut keys, mut sets) = (NewDirectory::create(root)?, 0, BTreeSet::new());
+    let mut locks = 0;
     let extras = reading.for_each_key(&mut |key| {
+        if is_lock(key.value, key.expiry_ms) {
+            locks += 1;
+            return Ok(());
+        }
         keys += u64::from(key.database.is_selectable());
         if let Some(set) = Directory::of_value(Some(key.value)).filter(|_| !reading.is_all()) {
             sets.insert((key.slot, set.id.set_key(key.slot)));
@@ -90,6 +104,11 @@ fn write(reading: &Reading, root: &Path, raises_tokens: bool) -> Result<u64> {
     for (name, (slot, stored)) in &extras.libraries {
         directory.add(*slot, DatabaseId::SYSTEM, name, ValueRef::String(StringRef::Bytes(stored)), None)?;
     }
+    if let Some(Setup { users, .. }) = setup.filter(|setup| !setup.users.is_empty()) {
+        let users = ValueRef::String(StringRef::Bytes(users.as_bytes()));
+        directory.add(SlotId::default(), DatabaseId::SYSTEM, STORED_KEY, users, None)?;
+    }
+    print_locks(locks);
     if raises_tokens {
         directory.raise_tokens(extras.token)?;
     }

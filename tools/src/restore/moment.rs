@@ -18,9 +18,10 @@ pub(super) struct Chosen<'a> {
     pub lines: Vec<String>,
 }
 
-/// The moment `until` of the only cluster in the archive that has it.
+/// The moment `until` of this cluster of the archive.
 pub(super) fn choose<'a>(
-    archive: &'a Archive,
+    archive: &Archive,
+    catalog: &'a Catalog,
     until: Option<&str>,
     before_flush: bool,
 ) -> Result<Chosen<'a>> {
@@ -38,47 +39,43 @@ pub(super) fn choose<'a>(
         );
     }
     ensure!(at_ms.is_some() || !before_flush, "--before-flush needs a time as --until");
-    let mut tried: Vec<Result<Chosen<'a>>> = Vec::new();
-    for catalog in &archive.catalogs {
-        // A cluster that had not begun yet, or was over, is not meant.
-        let has_time = |at_ms| {
-            catalog.stretches.iter().any(|stretch| {
-                stretch.first_ms().is_some_and(|first_ms| (first_ms..=stretch.last_ms()).contains(&at_ms))
-            })
-        };
-        let moment = match (until, at_ms) {
-            (_, Some(_)) if !catalog.is_continuous() => continue,
-            (_, Some(at_ms)) if archive.catalogs.len() > 1 && !has_time(at_ms) => continue,
-            (_, Some(at_ms)) if before_flush => Moment::BeforeFlush(at_ms),
-            (_, Some(at_ms)) => Moment::Time(at_ms),
-            (Some(name), None) if catalog.marks.iter().any(|mark| mark == name) => {
-                Moment::Mark(catalog.mark(name)?)
-            }
-            (None, None) if catalog.is_continuous() => Moment::Newest,
-            (None, None) if let Some(newest) = catalog.marks.last() => Moment::Mark(catalog.mark(newest)?),
-            _ => continue,
-        };
-        let planned = plan(catalog, &moment).map_err(|error| explain(archive, &error));
-        tried.push(planned.map(|cuts| Chosen { catalog, lines: describe(archive, &moment, &cuts), cuts }));
-    }
-    ensure!(tried.len() < 2, "{}", archive.several());
-    let (url, contents) = (&archive.url, || archive.contents());
-    match (tried.pop(), until, at_ms) {
-        (Some(chosen), ..) => chosen,
-        (None, _, Some(at_ms)) => bail!(
+    let (url, contents) = (&archive.url, || contents(archive, catalog));
+    let moment = match (until, at_ms) {
+        (_, Some(at_ms)) if !catalog.is_continuous() => bail!(
             "{url} does not have the moment {}. A backup is restored by its name\n\n{}",
             utc(at_ms),
             contents()
         ),
-        (None, Some(name), None) => bail!(
+        (_, Some(at_ms)) if before_flush => Moment::BeforeFlush(at_ms),
+        (_, Some(at_ms)) => Moment::Time(at_ms),
+        (Some(name), None) if catalog.marks.iter().any(|mark| mark == name) => {
+            Moment::Mark(catalog.mark(name)?)
+        }
+        (Some(name), None) => bail!(
             "{url} has no mark {name}, and that is no time such as '2026-12-23 14:02:59' or -10m\n\n{}",
             contents()
         ),
-        (None, None, None) => bail!("{url} has no complete backup\n\n{}", contents()),
+        (None, None) if catalog.is_continuous() => Moment::Newest,
+        (None, None) if let Some(newest) = catalog.marks.last() => Moment::Mark(catalog.mark(newest)?),
+        (None, None) => bail!("{url} has no complete backup\n\n{}", contents()),
+    };
+    let cuts = plan(catalog, &moment).map_err(|error| explain(archive, catalog, &error))?;
+    Ok(Chosen { catalog, lines: describe(archive, &moment, &cuts), cuts })
+}
+
+/// What the archive has, for an error about this cluster.
+fn contents(archive: &Archive, catalog: &Catalog) -> String {
+    match archive.catalogs.len() {
+        1 => archive.contents(),
+        _ => format!(
+            "That is about the cluster {}; --cluster ID chooses another\n\n{}",
+            catalog.cluster,
+            archive.contents()
+        ),
     }
 }
 
-fn explain(archive: &Archive, error: &PlanError) -> anyhow::Error {
+fn explain(archive: &Archive, catalog: &Catalog, error: &PlanError) -> anyhow::Error {
     let advice = match error {
         PlanError::Archive(error) => return anyhow!("{}: {error}", archive.url),
         PlanError::NoFlush => return anyhow!("{error}; `holdfast wal diff` shows when they were"),
@@ -93,7 +90,7 @@ fn explain(archive: &Archive, error: &PlanError) -> anyhow::Error {
         }
         PlanError::TooEarly => "Choose a later one".to_owned(),
     };
-    anyhow!("{error}. {advice}. Times are UTC\n\n{}", archive.contents())
+    anyhow!("{error}. {advice}. Times are UTC\n\n{}", contents(archive, catalog))
 }
 
 fn describe(archive: &Archive, moment: &Moment, cuts: &[Cut]) -> Vec<String> {

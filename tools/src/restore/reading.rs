@@ -5,11 +5,15 @@ use std::ffi::OsString;
 use std::sync::Arc;
 
 use anyhow::{Result, bail};
+use clap::Args;
 use holdfast_archive::objects::Objects;
 use holdfast_archive::plan::Cut;
 use holdfast_archive::restore::{bytes_to_read, restore, rounds};
-use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_ids::{DatabaseId, ShardId, SlotId};
+use holdfast_server::config::value_kind;
 use holdfast_server::glob;
+use holdfast_server::partitioned_set::Directory;
+use holdfast_server::platform::available_memory_bytes;
 use holdfast_server::users::lines::STORED_KEY;
 use holdfast_storage::types::ValueRef;
 
@@ -18,6 +22,26 @@ use crate::progress::new_bar;
 
 /// The old cluster may have given tokens in epochs that the archive does not have: so many are allowed for.
 const TOKEN_MARGIN: i64 = 1000 << 32;
+
+/// The option that limits the size of a round.
+#[derive(Args)]
+pub(super) struct Memory {
+    /// About how much memory this program may take, such as 4gb; default: half of what is available
+    #[arg(long, value_name = "BYTES", value_parser = parse_memory)]
+    memory: Option<u64>,
+}
+
+impl Memory {
+    pub(super) fn bytes(&self) -> u64 {
+        self.memory.unwrap_or_else(|| available_memory_bytes() / 2)
+    }
+}
+
+fn parse_memory(text: &str) -> Result<u64, &'static str> {
+    value_kind::memory(text)
+        .filter(|bytes| *bytes >= 1 << 20)
+        .ok_or("give at least 1mb, such as 512mb or 4gb")
+}
 
 /// Which keys are wanted.
 pub(super) enum Wanted {
@@ -58,15 +82,38 @@ pub(super) struct Key<'k> {
     pub name: &'k [u8],
     pub value: ValueRef<'k>,
     pub expiry_ms: Option<u64>,
+    /// A client is known to have made the key again since. So if it is missing, that is no accident.
+    pub is_written_since: bool,
 }
+
+/// Gets keys.
+pub(super) type EachKey<'e> = &'e mut dyn FnMut(Key<'_>) -> Result<()>;
 
 /// What a moment has besides keys.
 #[derive(Default)]
 pub(super) struct Extras {
     /// The stored form of each library of functions, and its slot. None unless all keys are wanted.
     pub libraries: BTreeMap<Vec<u8>, (SlotId, Vec<u8>)>,
+    /// The shards that are to get a library, if not all are.
+    pub shards: BTreeMap<Vec<u8>, BTreeSet<ShardId>>,
     /// Greater than every fencing token that the old cluster has given.
     pub token: i64,
+}
+
+/// Where keys come back from.
+pub(super) trait Source {
+    /// Calls `each` with the wanted keys, slot by slot.
+    fn for_each_key(&self, each: EachKey<'_>) -> Result<Extras>;
+
+    /// Calls `each` with the keys of these parts of partitioned sorted sets, after [`Self::for_each_key`] has
+    /// shown the sets. It may get other keys, too.
+    fn read_parts(&self, parts: &[(Directory, usize)], each: EachKey<'_>) -> Result<()>;
+
+    /// The databases from this one on that have wanted keys.
+    fn databases_from(&self, first: u8) -> Result<BTreeSet<u8>>;
+
+    /// Whether all keys are wanted.
+    fn is_all(&self) -> bool;
 }
 
 /// A moment that is being read.
@@ -76,18 +123,19 @@ pub(super) struct Reading {
     pub wanted: Wanted,
     /// Only keys of these databases are wanted; empty: of all.
     pub databases: Vec<u8>,
+    /// How many databases its nodes had, if that is known.
+    pub database_count: Option<u16>,
     pub memory_bytes: u64,
 }
 
-impl Reading {
-    /// Whether all keys are wanted.
-    pub(super) fn is_all(&self) -> bool {
+impl Source for Reading {
+    fn is_all(&self) -> bool {
         matches!(self.wanted, Wanted::All) && self.databases.is_empty()
     }
 
     /// Calls `each` with the wanted keys that had not expired at the moment, slot by slot. The parts of
     /// partitioned sorted sets are among them only if all keys are wanted.
-    pub(super) fn for_each_key(&self, each: &mut dyn FnMut(Key<'_>) -> Result<()>) -> Result<Extras> {
+    fn for_each_key(&self, each: EachKey<'_>) -> Result<Extras> {
         let at_ms =
             self.cuts.iter().filter(|cut| !cut.is_gone).map(|cut| cut.at_ms).min().unwrap_or_default();
         let is_all = self.is_all();
@@ -104,6 +152,30 @@ impl Reading {
         Ok(extras)
     }
 
+    fn read_parts(&self, parts: &[(Directory, usize)], each: EachKey<'_>) -> Result<()> {
+        let names: BTreeSet<Vec<u8>> =
+            parts.iter().flat_map(|(set, part)| [set.part_key(*part), set.open_key(*part)]).collect();
+        let slots = parts.iter().map(|(set, part)| set.slot(*part)).collect();
+        self.read(&slots, &mut |key| if names.contains(key.name) { each(key) } else { Ok(()) }).map(drop)
+    }
+
+    /// This reads the whole moment, unless the answer is known without that.
+    fn databases_from(&self, first: u8) -> Result<BTreeSet<u8>> {
+        let mut found = BTreeSet::new();
+        let is_wanted = self.databases.iter().max().is_none_or(|last| *last >= first);
+        if is_wanted && self.database_count.is_none_or(|count| count > first.into()) {
+            self.for_each_key(&mut |key| {
+                found.extend(
+                    Some(key.database.0).filter(|number| key.database.is_selectable() && *number >= first),
+                );
+                Ok(())
+            })?;
+        }
+        Ok(found)
+    }
+}
+
+impl Reading {
     /// Calls `each` with all keys of these slots.
     pub(super) fn read(
         &self,
@@ -130,7 +202,8 @@ impl Reading {
                 for (database, keys) in data.databases() {
                     keys.for_each(|name, value, expiry_ms| {
                         if done.is_ok() {
-                            done = each(Key { slot, database, name, value, expiry_ms });
+                            done =
+                                each(Key { slot, database, name, value, expiry_ms, is_written_since: false });
                         }
                     });
                 }

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use clap::Args;
+use holdfast_archive::names::StretchId;
 use holdfast_ids::{DatabaseId, Lsn, ShardId, SlotId};
 use holdfast_server::time::{self, utc};
 use holdfast_storage::log::{MORE_FOLLOWS, RecordView, SET_ASIDE};
@@ -60,12 +61,12 @@ pub(super) fn dump(logs: &Logs, filter: &Filter, out: &mut dyn Write) -> Result<
         Logs::Directories(directories, _) => {
             directories.first().and_then(|directory| truncation_lsn(directory))
         }
-        Logs::Archive(_) => None,
+        Logs::Archive(..) => None,
     };
-    let mut print = |shard, record: &RecordView<'_>, reader: &mut ChangeReader| {
+    let mut print = |stretch: StretchId, record: &RecordView<'_>, reader: &mut ChangeReader| {
         // A directory has only one shard.
         print_record(
-            matches!(logs, Logs::Archive(_)).then_some(shard),
+            matches!(logs, Logs::Archive(..)).then_some(stretch.shard),
             record,
             reader.read(record)?,
             filter,

@@ -41,8 +41,8 @@ pub(super) fn history(arguments: &HistoryArguments, out: &mut dyn Write) -> Resu
     let (key, span) = (&key_of(&arguments.key)[..], &arguments.span);
     let (slot, mut lines, mut count, mut latest) = (SlotId::of_key(key), BTreeMap::new(), 0, BTreeMap::new());
     let lacking =
-        span.open()?.read(Lsn::ZERO, span.since, span.until, true, &mut |shard, record, reader| {
-            let changes = reader.read(record)?;
+        span.open()?.read(Lsn::ZERO, span.since, span.until, true, &mut |stretch, record, reader| {
+            let (shard, changes) = (stretch.shard, reader.read(record)?);
             if record.header.slot != slot || !span.has(record) {
                 return Ok(());
             }

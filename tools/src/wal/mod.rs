@@ -16,6 +16,8 @@ mod stat;
 mod verify;
 /// `history`: the changes of one key.
 mod history;
+/// The lines of `diff` for commands that remove much at once.
+mod removals;
 /// `diff`: what has changed between two moments.
 mod diff;
 

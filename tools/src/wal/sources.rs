@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 use clap::Args;
 use holdfast_archive::catalog::Catalog;
+use holdfast_archive::names::StretchId;
 use holdfast_archive::records::Records;
 use holdfast_ids::{Lsn, ShardId};
 use holdfast_server::time::{self, utc};
@@ -36,11 +37,13 @@ pub(super) struct Span {
 pub(super) enum Logs {
     /// Folders with segments, and whether damage is skipped.
     Directories(Vec<PathBuf>, bool),
-    Archive(Catalog),
+    /// An archive, and whether the node that was asked is of its cluster.
+    Archive(Catalog, bool),
 }
 
-/// Gets each record, with its shard and the reader of that log.
-pub(super) type Visit<'v> = &'v mut dyn FnMut(ShardId, &RecordView<'_>, &mut ChangeReader) -> Result<()>;
+/// Gets each record, with its stretch and the reader of that log. Of a directory's stretch only the shard is
+/// known.
+pub(super) type Visit<'v> = &'v mut dyn FnMut(StretchId, &RecordView<'_>, &mut ChangeReader) -> Result<()>;
 
 fn url_of(place: &Path) -> Option<String> {
     place.to_str().filter(|text| text.contains("://")).map(str::to_owned)
@@ -72,7 +75,7 @@ impl Span {
         ensure!(is_one || url.is_none(), "give directories or one archive, not both");
         if self.directories.is_empty() || url.is_some() {
             let options = ArchiveOptions { archive: url, ..self.options.clone() };
-            return options.open(None)?.into_one().map(Logs::Archive);
+            return Logs::of_archive(options.open(None)?);
         }
         let mut logs = Vec::new();
         for directory in &self.directories {
@@ -105,10 +108,16 @@ impl Span {
 }
 
 impl Logs {
+    fn of_archive(archive: Archive) -> Result<Self> {
+        let (running, catalog) = (archive.running, archive.into_one()?);
+        let is_running = running == Some(catalog.cluster);
+        Ok(Self::Archive(catalog, is_running))
+    }
+
     /// The log of one directory, or an archive.
     pub(super) fn at(place: &Path, past_damage: bool, keys: &KeyOption) -> Result<Self> {
         match archive_at(place, keys)? {
-            Some(archive) => archive.into_one().map(Self::Archive),
+            Some(archive) => Self::of_archive(archive),
             None => Ok(Self::Directories(vec![log_directory(place)?], past_damage)),
         }
     }
@@ -127,7 +136,7 @@ impl Logs {
             Self::Directories(directories, past_damage) => {
                 read_directories(directories, from, *past_damage, since_ms, shows_bar, visit)
             }
-            Self::Archive(catalog) => read_archive(catalog, from, since_ms, until_ms, shows_bar, visit),
+            Self::Archive(catalog, _) => read_archive(catalog, from, since_ms, until_ms, shows_bar, visit),
         }
     }
 }
@@ -169,9 +178,11 @@ fn read_directories(
                 return Ok(());
             }
             *end = Some(record.end());
-            visit(shard, record, changes).map_err(|error| match error.downcast::<std::io::Error>() {
-                Ok(error) => error.into(),
-                Err(error) => error.into(),
+            visit(StretchId { shard, ..StretchId::default() }, record, changes).map_err(|error| {
+                match error.downcast::<std::io::Error>() {
+                    Ok(error) => error.into(),
+                    Err(error) => error.into(),
+                }
             })
         };
         read_log::read(directory, from, past_damage, &mut each)?;
@@ -231,7 +242,7 @@ fn read_archive(
                 bar.inc(std::mem::take(&mut unreported));
             }
             if record.lsn >= from {
-                visit(stretch.shard, &record, &mut changes)?;
+                visit(stretch, &record, &mut changes)?;
             }
         }
     }

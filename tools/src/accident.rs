@@ -1,0 +1,112 @@
+//! The words by which `holdfast wal diff` names an accident, and `holdfast undo` finds it again. They name
+//! places in the log, so no clock matters, and a shell needs no quotes for them.
+
+use std::fmt;
+use std::ops::Range;
+use std::str::FromStr;
+
+use clap::ValueEnum;
+use holdfast_archive::names::StretchId;
+use holdfast_ids::{DatabaseId, Lsn};
+use holdfast_server::users::lines::STORED_KEY;
+use holdfast_storage::is_note;
+use holdfast_storage::mutation::{DeleteReason, Mutation};
+use holdfast_storage::writers::Writer;
+
+use crate::archives::short;
+
+/// What has removed data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub enum Kind {
+    /// FLUSHALL or FLUSHDB
+    Flush,
+    /// DEL, UNLINK and the like, by one writer
+    Deletions,
+    /// FUNCTION DELETE or FUNCTION FLUSH
+    Functions,
+}
+
+impl Kind {
+    /// The kind of this mutation, if it is one by which a client removes data.
+    pub fn of(database: DatabaseId, mutation: &Mutation<'_>) -> Option<Self> {
+        match mutation {
+            Mutation::FlushSlot if database.is_selectable() => Some(Self::Flush),
+            Mutation::Delete { reason: DeleteReason::Command, key } => match database {
+                DatabaseId::SYSTEM => (!is_note(key) && **key != *STORED_KEY).then_some(Self::Functions),
+                _ => database.is_selectable().then_some(Self::Deletions),
+            },
+            _ => None,
+        }
+    }
+}
+
+/// Some records of one shard: `SHARD/STRETCH:FROM-END`.
+#[derive(Clone, Debug)]
+pub struct Place {
+    /// The beginning of the shard's id.
+    shard: String,
+    stretch: u64,
+    /// Where the records begin and end.
+    pub lsns: Range<Lsn>,
+}
+
+impl Place {
+    /// These records of this stretch.
+    pub fn new(stretch: StretchId, lsns: Range<Lsn>) -> Self {
+        Self { shard: short(stretch.shard), stretch: stretch.number, lsns }
+    }
+
+    /// Whether it is in this stretch.
+    pub fn is_in(&self, stretch: StretchId) -> bool {
+        self.stretch == stretch.number && stretch.shard.to_string().starts_with(&self.shard)
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}:{}-{}", self.shard, self.stretch, self.lsns.start.0, self.lsns.end.0)
+    }
+}
+
+impl FromStr for Place {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let read = || {
+            let [shard, stretch, from, end] = text.split(['/', ':', '-']).collect::<Vec<_>>()[..] else {
+                return None;
+            };
+            let lsns = Lsn(from.parse().ok()?)..Lsn(end.parse().ok()?);
+            let place = Self { shard: shard.to_owned(), stretch: stretch.parse().ok()?, lsns };
+            (shard.len() >= 8 && !place.lsns.is_empty()).then_some(place)
+        };
+        read().ok_or("a place is SHARD/STRETCH:FROM-END: copy the line that `holdfast wal diff` prints")
+    }
+}
+
+/// A writer as one word: `name/user@address`, with `%20` for a space and the like, or `unknown`.
+pub fn writer_word(writer: Option<&Writer>) -> String {
+    let Some(Writer { address, user, name }) = writer else { return "unknown".to_owned() };
+    let escaped = |text: &str| -> String {
+        let letter = |(at, byte): (usize, u8)| match byte {
+            // A word that begins with it would be an option.
+            b'-' if at > 0 => "-".to_owned(),
+            _ if byte.is_ascii_alphanumeric() || b"_.:".contains(&byte) => char::from(byte).to_string(),
+            _ => format!("%{byte:02x}"),
+        };
+        text.bytes().enumerate().map(letter).collect()
+    };
+    let name = if name.is_empty() { String::new() } else { escaped(name) + "/" };
+    format!("{name}{}@{}", escaped(user), escaped(address))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_cannot_put_shell_words_into_the_line_by_its_name() {
+        let writer = Writer { address: "::1".into(), user: "a/b@c".into(), name: "-x;$(rm)'".into() };
+        assert_eq!(writer_word(Some(&writer)), "%2dx%3b%24%28rm%29%27/a%2fb%40c@::1");
+    }
+}

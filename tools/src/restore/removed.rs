@@ -1,0 +1,402 @@
+//! Finds the keys that an accident has removed. Each shard's log is replayed up to the accident, and through
+//! it mutation by mutation, so every key has the value that it had when it was removed.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_archive::ArchiveError;
+use holdfast_archive::catalog::Catalog;
+use holdfast_archive::names::StretchId;
+use holdfast_archive::plan::{Cut, Moment, cut_at, plan};
+use holdfast_archive::records::Records;
+use holdfast_archive::restore::{rounds, shard_at};
+use holdfast_archive::stretch::{CLOCKS_DIFFER_MS_MAX, Piece, Stretch};
+use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_server::partitioned_set::{Directory, SetId};
+use holdfast_storage::log::RecordView;
+use holdfast_storage::mutation::{DeleteReason, Mutation};
+use holdfast_storage::types::{Value, ValueRef, value_format};
+use holdfast_storage::writers::{ChangeReader, Changes, NOTE_LASTS_MS, WriterNumber};
+
+use super::reading::{EachKey, Extras, Key, Reading, Source, Wanted};
+use crate::accident::{Kind, Place, writer_word};
+
+/// Where a record is.
+#[derive(Clone, Copy)]
+struct Point {
+    stretch: StretchId,
+    lsn: Lsn,
+    at_ms: u64,
+}
+
+impl Point {
+    fn of(stretch: StretchId, record: &RecordView<'_>) -> Self {
+        Self { stretch, lsn: record.lsn, at_ms: record.header.wall_clock_ms }
+    }
+
+    /// Within a shard the log says it. Between shards only the clocks can.
+    fn is_after(self, other: Self) -> bool {
+        if self.stretch == other.stretch { self.lsn > other.lsn } else { self.at_ms >= other.at_ms }
+    }
+}
+
+/// A key as it was when it was removed.
+struct Removed {
+    value: Value,
+    expiry_ms: Option<u64>,
+    point: Point,
+    /// The last thing that has happened to the key since, and whether that was a client's change of it.
+    since: Option<(Point, bool)>,
+}
+
+type BySlot = BTreeMap<SlotId, BTreeMap<(DatabaseId, Vec<u8>), Removed>>;
+type Visit<'v> = &'v mut dyn FnMut(&RecordView<'_>, &Changes<'_>) -> Result<()>;
+/// Whether the removal by this mutation is the one that is looked for.
+type IsMeant<'m> = &'m dyn Fn(&RecordView<'_>, &Changes<'_>, DatabaseId, &Mutation<'_>) -> bool;
+
+/// Some records of one shard, and the way to the state before them.
+struct Scene<'c> {
+    stretch: &'c Stretch,
+    lsns: Range<Lsn>,
+    cut: Cut,
+    /// The slots from which they remove something that is looked for.
+    slots: BTreeSet<SlotId>,
+}
+
+/// What an accident has removed.
+pub(super) struct Accident<'c> {
+    catalog: &'c Catalog,
+    kind: Kind,
+    writer: Option<String>,
+    wanted: Wanted,
+    memory_bytes: u64,
+    scenes: Vec<Scene<'c>>,
+    databases: BTreeSet<u8>,
+    /// Where the key of each partitioned sorted set was removed.
+    sets: RefCell<BTreeMap<SetId, Point>>,
+}
+
+fn visit_all(catalog: &Catalog, stretch: StretchId, pieces: &[Piece], visit: Visit<'_>) -> Result<()> {
+    let (mut records, mut reader) =
+        (Records::new(&catalog.objects, stretch, pieces), ChangeReader::default());
+    while let Some(record) = records.take()? {
+        visit(&record, &reader.read(&record)?)?;
+    }
+    Ok(())
+}
+
+impl<'c> Scene<'c> {
+    fn new(catalog: &Catalog, stretch: &'c Stretch, lsns: Range<Lsn>) -> Result<Self> {
+        let cut = cut_at(catalog, stretch, lsns.start, u64::MAX)?;
+        Ok(Self { stretch, lsns, cut, slots: BTreeSet::new() })
+    }
+
+    /// Visits its records. Reading begins earlier, for the notes that name their writers.
+    fn visit(&self, catalog: &Catalog, visit: Visit<'_>) -> Result<()> {
+        let (all, Range { start, end }) = (&self.stretch.pieces, self.lsns.clone());
+        let before = &all[..all.partition_point(|piece| piece.end <= start)];
+        let at_ms = before.last().map_or(0, |piece| piece.name.newest_ms);
+        let noted = before.iter().rev().take_while(|piece| piece.name.newest_ms + NOTE_LASTS_MS >= at_ms);
+        let mut pieces: Vec<Piece> = noted.copied().collect();
+        pieces.reverse();
+        let first = all.get(before.len()).map_or(start, |piece| piece.first.min(start));
+        pieces.extend(self.stretch.between(first, end)?);
+        visit_all(catalog, self.stretch.id, &pieces, &mut |record, changes| match record.lsn < start {
+            true => Ok(()),
+            false => visit(record, changes),
+        })
+    }
+
+    /// Adds what is removed from these slots to `found`. Of a key that is removed twice the later value
+    /// counts.
+    fn replay(
+        &self,
+        catalog: &Catalog,
+        round: &[SlotId],
+        is_meant: IsMeant<'_>,
+        found: &mut BySlot,
+    ) -> Result<()> {
+        let slots: Vec<SlotId> = round.iter().copied().filter(|slot| self.slots.contains(slot)).collect();
+        if slots.is_empty() {
+            return Ok(());
+        }
+        let mut data = shard_at(&catalog.objects, &self.cut, &slots)?;
+        self.visit(catalog, &mut |record, changes| {
+            let (slot, point) = (record.header.slot, Point::of(self.stretch.id, record));
+            let Ok(place) = slots.binary_search(&slot) else { return Ok(()) };
+            for (database, mutation) in &changes.mutations {
+                let mut keep = |name: &[u8], value: ValueRef<'_>, expiry_ms| {
+                    let (all, name) = (found.entry(slot).or_default(), (*database, name.to_vec()));
+                    if all.get(&name).is_none_or(|known| !known.point.is_after(point)) {
+                        all.insert(name, Removed { value: copy(value), expiry_ms, point, since: None });
+                    }
+                };
+                let keys = data[place].keyspace(*database);
+                match mutation.key() {
+                    _ if !is_meant(record, changes, *database, mutation) => {}
+                    Some(name) => {
+                        keys.peek(name, 0)
+                            .into_iter()
+                            .for_each(|value| keep(name, value, keys.expiry_ms(name)));
+                    }
+                    None => keys.for_each(keep),
+                }
+                data[place].replay_mutation(*database, mutation)?;
+            }
+            Ok(())
+        })
+    }
+}
+
+fn copy(value: ValueRef<'_>) -> Value {
+    let mut bytes = Vec::new();
+    value_format::encode(value, &mut bytes);
+    value_format::decode(&bytes).expect("it was encoded just now")
+}
+
+impl Removed {
+    fn as_key<'k>(&'k self, slot: SlotId, (database, name): &'k (DatabaseId, Vec<u8>)) -> Key<'k> {
+        let is_written_since = self.since.is_some_and(|(_, is_written)| is_written);
+        Key {
+            slot,
+            database: *database,
+            name,
+            value: self.value.as_ref(),
+            expiry_ms: self.expiry_ms,
+            is_written_since,
+        }
+    }
+
+    fn note(&mut self, point: Point, is_written: bool) {
+        if point.is_after(self.point) && self.since.is_none_or(|(last, _)| !last.is_after(point)) {
+            self.since = Some((point, is_written));
+        }
+    }
+}
+
+impl<'c> Accident<'c> {
+    /// Finds the records. `writer` is a [`writer_word`]; with `None` all writers count.
+    pub(super) fn find(
+        catalog: &'c Catalog,
+        (kind, places, writer): (Kind, &[Place], Option<String>),
+        wanted: Wanted,
+        memory_bytes: u64,
+    ) -> Result<Self> {
+        let (scenes, databases, sets) = Default::default();
+        let mut accident = Self { catalog, kind, writer, wanted, memory_bytes, scenes, databases, sets };
+        for place in places {
+            let stretch = catalog.stretches.iter().find(|stretch| place.is_in(stretch.id));
+            let stretch =
+                stretch.with_context(|| format!("the archive has no log with the place {place}"))?;
+            let mut scene = Scene::new(catalog, stretch, place.lsns.clone())
+                .with_context(|| format!("the archive does not have the keys as they were before {place}"))?;
+            let (mut slots, mut databases) = (BTreeSet::new(), BTreeSet::new());
+            scene.visit(catalog, &mut |record, changes| {
+                for (database, mutation) in &changes.mutations {
+                    if accident.is_meant(record, changes, *database, mutation) {
+                        slots.insert(record.header.slot);
+                        databases.extend(database.is_selectable().then_some(database.0));
+                    }
+                }
+                Ok(())
+            })?;
+            ensure!(
+                !slots.is_empty(),
+                "nothing like that was removed at {place}: copy the line that `holdfast wal diff` prints"
+            );
+            scene.slots = slots;
+            accident.scenes.push(scene);
+            accident.databases.extend(databases);
+        }
+        Ok(accident)
+    }
+
+    fn is_meant(
+        &self,
+        record: &RecordView<'_>,
+        changes: &Changes<'_>,
+        database: DatabaseId,
+        mutation: &Mutation<'_>,
+    ) -> bool {
+        Kind::of(database, mutation) == Some(self.kind)
+            && !WriterNumber::of(&record.header).is_move()
+            && self.writer.as_ref().is_none_or(|word| *word == writer_word(changes.writer.as_deref()))
+    }
+
+    /// The slots of these scenes, in rounds that fit into memory.
+    fn rounds(&self, scenes: &[Scene<'_>]) -> Vec<Vec<SlotId>> {
+        let cuts: Vec<Cut> = scenes.iter().map(|scene| scene.cut.clone()).collect();
+        let slots: BTreeSet<SlotId> = scenes.iter().flat_map(|scene| &scene.slots).copied().collect();
+        rounds(&cuts, &Vec::from_iter(slots), self.memory_bytes)
+    }
+
+    /// Visits the clients' records of all shards that may be later than one of these points.
+    fn visit_later(
+        &self,
+        points: &[Point],
+        visit: &mut dyn FnMut(Point, &RecordView<'_>, &Changes<'_>),
+    ) -> Result<()> {
+        let Some(first_ms) = points.iter().map(|point| point.at_ms).min() else { return Ok(()) };
+        for stretch in &self.catalog.stretches {
+            let own = points.iter().filter(|point| point.stretch == stretch.id).map(|point| point.lsn).min();
+            let is_earlier = |piece: &&Piece| {
+                own.is_none_or(|lsn| piece.end <= lsn)
+                    && piece.name.newest_ms + CLOCKS_DIFFER_MS_MAX < first_ms
+            };
+            let Some(first) = stretch.pieces.iter().find(|piece| !is_earlier(piece)) else { continue };
+            let pieces = stretch.between(first.first, stretch.end())?;
+            visit_all(self.catalog, stretch.id, &pieces, &mut |record, changes| {
+                if !WriterNumber::of(&record.header).is_move() {
+                    visit(Point::of(stretch.id, record), record, changes);
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Notes which of these keys were written again. If such a key is missing now, it was deleted on purpose
+    /// or has expired, unless a flush or an eviction took it.
+    fn note_later_writes(&self, found: &mut BySlot) -> Result<()> {
+        let points: Vec<Point> = found.values().flat_map(BTreeMap::values).map(|key| key.point).collect();
+        let read = self.visit_later(&points, &mut |point, record, changes| {
+            let Some(keys) = found.get_mut(&record.header.slot) else { return };
+            for (database, mutation) in &changes.mutations {
+                let (name, is_written) = match mutation {
+                    Mutation::FlushSlot => {
+                        let flushed = keys.iter_mut().filter(|((of, _), _)| of == database);
+                        flushed.for_each(|(_, key)| key.note(point, false));
+                        continue;
+                    }
+                    Mutation::Delete { key, reason: DeleteReason::Evicted } => (Some(&**key), false),
+                    Mutation::Rename { to, .. } | Mutation::Copy { to, .. } => (Some(&**to), true),
+                    _ => (mutation.key(), true),
+                };
+                if let Some(key) = name.and_then(|name| keys.get_mut(&(*database, name.to_vec()))) {
+                    key.note(point, is_written);
+                }
+            }
+        });
+        read.map_err(|error| match error.downcast_ref() {
+            Some(ArchiveError::Damaged { .. }) => error.context(
+                "it is not known which keys were deleted again since; `holdfast restore --until` does without that",
+            ),
+            _ => error,
+        })
+    }
+
+    /// For each of these keys that open a part: the record that has deleted it because its set had ended.
+    /// Parts that are still open have none.
+    fn closings(&self, parts: &BTreeMap<Vec<u8>, Point>) -> Result<BTreeMap<Vec<u8>, (Point, Lsn, SlotId)>> {
+        let mut found: BTreeMap<Vec<u8>, (Point, Lsn, SlotId)> = BTreeMap::new();
+        self.visit_later(&Vec::from_iter(parts.values().copied()), &mut |point, record, changes| {
+            for (_, mutation) in
+                changes.mutations.iter().filter(|(database, _)| *database == DatabaseId::PARTS)
+            {
+                let Some((name, &ended)) = mutation.key().and_then(|name| parts.get_key_value(name)) else {
+                    continue;
+                };
+                // A closing that seems earlier than the set's end counts, too, because clocks differ. But not
+                // if the part was opened again in time: then an earlier undo has brought the set back.
+                let is_settled =
+                    |known: Point| known.is_after(ended) && !(point.is_after(ended) && known.is_after(point));
+                match mutation {
+                    _ if found.get(name).is_some_and(|(known, ..)| is_settled(*known)) => {}
+                    Mutation::Delete { .. } => {
+                        drop(found.insert(name.clone(), (point, record.end(), record.header.slot)))
+                    }
+                    _ if !point.is_after(ended) => drop(found.remove(name)),
+                    _ => {}
+                }
+            }
+        })?;
+        Ok(found)
+    }
+}
+
+impl Source for Accident<'_> {
+    fn for_each_key(&self, each: EachKey<'_>) -> Result<Extras> {
+        let is_meant: IsMeant<'_> =
+            &|record, changes, database, mutation| self.is_meant(record, changes, database, mutation);
+        let mut extras = Extras::default();
+        for round in self.rounds(&self.scenes) {
+            let mut found = BySlot::new();
+            for scene in &self.scenes {
+                scene.replay(self.catalog, &round, is_meant, &mut found)?;
+                found.values_mut().for_each(|keys| keys.retain(|(_, name), _| self.wanted.has(name)));
+                // Each shard has libraries of its own.
+                for (slot, libraries) in found.extract_if(.., |_, _| self.kind == Kind::Functions) {
+                    for ((_, name), library) in libraries {
+                        let ValueRef::String(text) = library.value.as_ref() else { continue };
+                        extras.shards.entry(name.clone()).or_default().insert(scene.stretch.id.shard);
+                        extras.libraries.insert(name, (slot, text.bytes(&mut itoa::Buffer::new()).to_vec()));
+                    }
+                }
+            }
+            self.note_later_writes(&mut found)?;
+            for (slot, keys) in found {
+                for (name, key) in &keys {
+                    if let Some(set) =
+                        Directory::of_value(Some(key.value.as_ref())).filter(|set| !set.is_alias)
+                    {
+                        self.sets.borrow_mut().insert(set.id, key.point);
+                    }
+                    each(key.as_key(slot, name))?;
+                }
+            }
+        }
+        Ok(extras)
+    }
+
+    /// The parts of a set are deleted a little later than its key, each by its own shard.
+    fn read_parts(&self, parts: &[(Directory, usize)], each: EachKey<'_>) -> Result<()> {
+        let ends = self.sets.borrow();
+        let closings =
+            self.closings(&parts.iter().map(|(set, part)| (set.open_key(*part), ends[&set.id])).collect())?;
+        for stretch in &self.catalog.stretches {
+            let own = closings.values().filter(|(point, ..)| point.stretch == stretch.id);
+            let lsns: BTreeSet<Lsn> = own.clone().map(|(point, ..)| point.lsn).collect();
+            let Some((&from, end)) = lsns.first().zip(own.clone().map(|(_, end, _)| *end).max()) else {
+                continue;
+            };
+            let slots = own.map(|(.., slot)| *slot).collect();
+            let scene = Scene { slots, ..Scene::new(self.catalog, stretch, from..end)? };
+            let is_meant: IsMeant<'_> = &|record, _, database, mutation| {
+                lsns.contains(&record.lsn)
+                    && database == DatabaseId::PARTS
+                    && matches!(mutation, Mutation::Delete { .. })
+            };
+            for round in self.rounds(std::slice::from_ref(&scene)) {
+                let mut found = BySlot::new();
+                scene.replay(self.catalog, &round, is_meant, &mut found)?;
+                for (slot, keys) in found {
+                    keys.iter().try_for_each(|(name, key)| each(key.as_key(slot, name)))?;
+                }
+            }
+        }
+        let mut open = parts.to_vec();
+        open.retain(|(set, part)| !closings.contains_key(&set.open_key(*part)));
+        if open.is_empty() {
+            return Ok(());
+        }
+        let newest = Reading {
+            objects: self.catalog.objects.clone(),
+            cuts: plan(self.catalog, &Moment::Newest)?,
+            wanted: Wanted::All,
+            databases: Vec::new(),
+            database_count: None,
+            memory_bytes: self.memory_bytes,
+        };
+        newest.read_parts(&open, each)
+    }
+
+    fn databases_from(&self, first: u8) -> Result<BTreeSet<u8>> {
+        Ok(self.databases.range(first..).copied().collect())
+    }
+
+    fn is_all(&self) -> bool {
+        matches!(self.wanted, Wanted::All)
+    }
+}

@@ -1,0 +1,109 @@
+//! The users and the configuration of a moment: shows them, and brings users back.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_archive::objects::Objects;
+use holdfast_archive::plan::Cut;
+use holdfast_archive::setup::{self, Setup};
+use holdfast_ids::ShardId;
+use holdfast_server::time::utc;
+use holdfast_server::users::lines::rules_of;
+
+use super::reading::Wanted;
+use crate::archives::short;
+use crate::login::Login;
+use crate::nodes::{NodeClient, parse_address};
+use crate::print::{counted, print_line};
+
+/// A change of users waits for nodes that have fallen silent.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The setup of each shard with the time at which it was written, or why it cannot be read.
+pub(super) struct Setups(Vec<(ShardId, holdfast_archive::Result<(u64, Setup)>)>);
+
+impl Setups {
+    /// Reads those of these cuts, or the newest ones of their stretches.
+    pub(super) fn read(objects: &dyn Objects, cuts: &[Cut], are_newest: bool) -> Self {
+        let read = |cut: &Cut| setup::at(objects, cut.stretch, (!are_newest).then_some(cut.at_ms));
+        Self(cuts.iter().filter(|cut| !cut.is_gone).map(|cut| (cut.stretch.shard, read(cut))).collect())
+    }
+
+    /// The one that was written last. All shards have the same users, but one may have failed earlier.
+    pub(super) fn latest(&self) -> Result<&Setup> {
+        let sound = self.0.iter().filter_map(|(_, read)| read.as_ref().ok());
+        match sound.max_by_key(|(at_ms, _)| *at_ms) {
+            Some((_, setup)) => Ok(setup),
+            None => self.check().and_then(|()| anyhow::bail!("no shard is left to restore")),
+        }
+    }
+
+    /// Fails unless all can be read.
+    pub(super) fn check(&self) -> Result<()> {
+        self.0
+            .iter()
+            .find_map(|(_, read)| read.as_ref().err())
+            .map_or(Ok(()), |error| Err(error.clone().into()))
+    }
+
+    /// Prints each master's configuration, and the names of the users.
+    pub(super) fn show(&self) -> Result<()> {
+        for (shard, read) in &self.0 {
+            let Ok((at_ms, setup)) = read else { continue };
+            print_line(format!("\n# The master of the shard {}, {}", short(*shard), utc(*at_ms)));
+            setup.config.iter().for_each(print_line);
+        }
+        let names = Vec::from_iter(rules_of(self.latest()?.users.as_bytes()).into_keys());
+        print_line(format!("\n# {}: {}", counted(names.len() as u64, "user"), names.join(" ")));
+        self.check()
+    }
+}
+
+/// Which users come back.
+#[derive(Clone, Copy)]
+pub(super) struct Users<'u> {
+    pub wanted: &'u Wanted,
+    /// Users that exist get their old rules, too.
+    pub replaces: bool,
+    pub is_dry: bool,
+}
+
+impl Users<'_> {
+    /// Gives the cluster of the node at `address` the users of `setup`.
+    pub(super) fn restore(self, setup: &Setup, address: &str, login: &Login) -> Result<()> {
+        let mut old = Vec::from_iter(rules_of(setup.users.as_bytes()));
+        old.retain(|(name, _)| self.wanted.has(name.as_bytes()));
+        if old.is_empty() {
+            ensure!(matches!(self.wanted, Wanted::All), "no such user existed then");
+            return Ok(());
+        }
+        // Last, because its old rules may forbid the rest.
+        old.sort_by_key(|(name, _)| name == login.user.as_deref().unwrap_or("default"));
+        let (host, port) = parse_address(address)?;
+        let mut node = NodeClient::connect(&host, port, login)?;
+        node.set_answer_timeout(PATIENCE)?;
+        let present = rules_of(node.call::<Vec<String>>(&["ACL", "LIST"])?.join("\n").as_bytes());
+        let (mut restored, mut kept) = (Vec::new(), Vec::new());
+        for (name, rules) in old.iter().filter(|(name, rules)| present.get(name) != Some(rules)) {
+            if present.contains_key(name) && !self.replaces {
+                kept.push(name.as_str());
+                continue;
+            }
+            if !self.is_dry {
+                let rules: Vec<&[u8]> = rules.split(' ').map(str::as_bytes).collect();
+                node.call_with::<()>(&["ACL", "SETUSER", name, "reset"], &rules)
+                    .with_context(|| format!("the target does not take the user {name}"))?;
+            }
+            restored.push(name.as_str());
+        }
+        let done = if self.is_dry { "would come back" } else { "came back" };
+        print_line(format!("{} {done}: {}", counted(restored.len() as u64, "user"), restored.join(" ")));
+        if !kept.is_empty() {
+            print_line(format!(
+                "warning: these users exist with other rules or passwords than they had, and stay so: {}. --users --replace brings the old ones",
+                kept.join(" ")
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,70 @@
+//! `holdfast undo`: brings back what one line of `holdfast wal diff` has removed, and nothing else.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+use clap::Args;
+
+use super::into_cluster::{self, Terms};
+use super::reading::{Memory, Wanted};
+use super::removed::Accident;
+use crate::accident::{Kind, Place};
+use crate::archives::ArchiveOptions;
+
+/// Arguments of `holdfast undo`.
+#[derive(Args)]
+pub struct UndoArguments {
+    /// What has removed the data
+    kind: Kind,
+    /// Where that is in the log of each shard, as `holdfast wal diff` prints it
+    #[arg(required = true, value_name = "PLACE")]
+    places: Vec<Place>,
+    /// Whose deletions, as `holdfast wal diff` prints it: NAME/USER@ADDRESS
+    #[arg(long, required_if_eq("kind", "deletions"))]
+    writer: Option<String>,
+    /// Any node of the cluster, or the lone node
+    #[arg(long, value_name = "HOST:PORT")]
+    into: String,
+    /// Only keys that match this pattern, as SCAN's MATCH
+    #[arg(long)]
+    pattern: Option<String>,
+    /// Only this key; may be repeated. '"a\xff"' is read as screens print it
+    #[arg(long, value_name = "KEY", conflicts_with = "pattern")]
+    only: Vec<OsString>,
+    /// Write the names of all keys that exist now and stay to this file, one in a line
+    #[arg(long, value_name = "FILE", conflicts_with = "replace")]
+    list_kept: Option<PathBuf>,
+    /// Give keys that were written or deleted again since their old values, too
+    #[arg(long)]
+    replace: bool,
+    /// Say what would come back, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    memory: Memory,
+    #[command(flatten)]
+    from: ArchiveOptions,
+}
+
+/// Brings the data back, and prints how it has gone.
+///
+/// # Errors
+/// When the archive does not have the places or is damaged, or the target refuses keys.
+pub fn undo(arguments: &UndoArguments) -> Result<()> {
+    let UndoArguments { kind, places, writer, into, from, .. } = arguments;
+    let mut archive = from.open(Some(into))?;
+    archive.prefer(|catalog| catalog.stretches.iter().any(|stretch| places[0].is_in(stretch.id)));
+    ensure!(archive.catalogs.len() == 1, "{} has no log with the place {}", archive.url, places[0]);
+    let catalog = &archive.catalogs[0];
+    ensure!(
+        from.cluster.is_some() || into_cluster::cluster_at(into, &from.login) == Some(catalog.cluster),
+        "this happened in the cluster {0}, and {into} does not say that it is of that cluster. To bring the keys there all the same, add --cluster {0}",
+        catalog.cluster
+    );
+    let wanted = Wanted::new(arguments.pattern.as_deref(), &arguments.only);
+    let accident =
+        Accident::find(catalog, (*kind, places, writer.clone()), wanted, arguments.memory.bytes())?;
+    let terms = Terms { replaces: arguments.replace, is_dry: arguments.dry_run, raises_tokens: false };
+    into_cluster::restore(&accident, into, &from.login, terms, arguments.list_kept.as_deref())
+}

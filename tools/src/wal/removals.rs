@@ -1,0 +1,221 @@
+//! The lines of `holdfast wal diff` for commands that remove much at once, and the commands that undo them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use std::ops::Range;
+use std::sync::Arc;
+
+use anyhow::Result;
+use holdfast_archive::catalog::Catalog;
+use holdfast_archive::names::StretchId;
+use holdfast_archive::setup;
+use holdfast_ids::{DatabaseId, Lsn};
+use holdfast_server::time::utc;
+use holdfast_server::users::lines::rules_of;
+use holdfast_storage::log::{MORE_FOLLOWS, RecordView};
+use holdfast_storage::mutation::Mutation;
+use holdfast_storage::writers::{Changes, Writer};
+
+use super::history::who;
+use crate::accident::{Kind, Place};
+use crate::archives::short;
+use crate::print::{counted, quoted};
+
+/// So many writers and commands are kept, and so many of them shown.
+pub(super) const ROWS_MAX: usize = 100_000;
+pub(super) const ROWS_SHOWN: usize = 20;
+/// One writer's commands of one kind in different shards count as one, if they are within this time.
+const COMMAND_LASTS_MS_MAX: u64 = 60_000;
+
+pub(super) type Who = Option<Arc<Writer>>;
+
+/// A text as one word for a shell.
+pub(super) fn shell_word(text: &str) -> String {
+    match text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.,:/=@%+*".contains(letter)) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
+/// Prints the commands that undo. It has the options that lead them to the same archive and cluster, wherever
+/// they are run; `None` without an archive.
+pub(super) struct Remedy(pub Option<String>);
+
+impl Remedy {
+    pub(super) fn print(&self, command: &str, out: &mut dyn Write) -> std::io::Result<()> {
+        self.0.iter().try_for_each(|options| writeln!(out, "    to undo it: holdfast {command}{options}"))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Command {
+    Flush,
+    Swap,
+    DeleteFunctions,
+}
+
+/// Such a command in one shard.
+struct Removal {
+    at_ms: u64,
+    stretch: StretchId,
+    lsns: Range<Lsn>,
+    writer: Who,
+    databases: BTreeSet<u8>,
+    libraries: BTreeSet<Vec<u8>>,
+}
+
+/// All of them in some logs.
+#[derive(Default)]
+pub(super) struct Removals {
+    all: Vec<(Command, Removal)>,
+    /// Those of the group of records that is being read.
+    open: BTreeMap<Command, Removal>,
+    /// The libraries that this group loads. FUNCTION LOAD REPLACE deletes them first.
+    loaded: BTreeSet<Vec<u8>>,
+}
+
+impl Removals {
+    /// Reads a client's record.
+    pub(super) fn add(&mut self, stretch: StretchId, record: &RecordView<'_>, changes: &Changes<'_>) {
+        for (database, mutation) in &changes.mutations {
+            let command = match (Kind::of(*database, mutation), mutation) {
+                (Some(Kind::Flush), _) => Command::Flush,
+                (Some(Kind::Functions), _) => Command::DeleteFunctions,
+                (_, Mutation::SwapDatabases { .. }) => Command::Swap,
+                (_, Mutation::SetString { key, .. }) if *database == DatabaseId::SYSTEM => {
+                    self.loaded.insert(key.to_vec());
+                    continue;
+                }
+                _ => continue,
+            };
+            let removal = self.open.entry(command).or_insert_with(|| Removal {
+                at_ms: record.header.wall_clock_ms,
+                stretch,
+                lsns: record.lsn..record.lsn,
+                writer: changes.writer.clone(),
+                databases: BTreeSet::new(),
+                libraries: BTreeSet::new(),
+            });
+            removal.lsns.end = record.end();
+            removal.databases.insert(database.0);
+            removal.libraries.extend(mutation.key().map(<[u8]>::to_vec));
+        }
+        if record.header.flags & MORE_FOLLOWS == 0 {
+            let loaded = std::mem::take(&mut self.loaded);
+            for (command, mut removal) in std::mem::take(&mut self.open) {
+                removal.libraries.retain(|name| !loaded.contains(name));
+                if self.all.len() < ROWS_MAX
+                    && (command != Command::DeleteFunctions || !removal.libraries.is_empty())
+                {
+                    self.all.push((command, removal));
+                }
+            }
+        }
+    }
+
+    /// One line for each command that went to the shards one after the other. The newest first.
+    pub(super) fn print(&mut self, remedy: &Remedy, out: &mut dyn Write) -> Result<()> {
+        self.all.sort_by_key(|(_, removal)| removal.at_ms);
+        let (mut commands, mut last) = (Vec::<(Command, Vec<&Removal>)>::new(), BTreeMap::new());
+        for (command, removal) in &self.all {
+            let is_part = |at: &usize| {
+                let parts = &commands[*at].1;
+                removal.at_ms - parts[0].at_ms < COMMAND_LASTS_MS_MAX
+                    && parts.iter().all(|part| part.stretch.shard != removal.stretch.shard)
+            };
+            match last.get(&(command, &removal.writer)).copied().filter(is_part) {
+                Some(at) => commands[at].1.push(removal),
+                None => {
+                    last.insert((command, &removal.writer), commands.len());
+                    commands.push((*command, vec![removal]));
+                }
+            }
+        }
+        for (command, parts) in commands.iter().rev().take(ROWS_SHOWN) {
+            let each =
+                |text: fn(&Removal) -> String| parts.iter().copied().map(text).collect::<Vec<_>>().join(" ");
+            let databases: BTreeSet<_> = parts.iter().flat_map(|part| &part.databases).collect();
+            let libraries: BTreeSet<_> = parts.iter().flat_map(|part| &part.libraries).collect();
+            let (what, kind) = match command {
+                Command::Swap => ("SWAPDB".to_owned(), None),
+                Command::Flush => {
+                    let numbers = Vec::from_iter(databases.into_iter().map(u8::to_string));
+                    (format!("FLUSHALL or FLUSHDB of database {}", numbers.join(", ")), Some("flush"))
+                }
+                Command::DeleteFunctions => {
+                    let names = Vec::from_iter(libraries.into_iter().map(|name| quoted(name)));
+                    (
+                        format!("FUNCTION DELETE or FLUSH of the functions of {}", names.join(", ")),
+                        Some("functions"),
+                    )
+                }
+            };
+            writeln!(
+                out,
+                "{}  {what} by {}, in {}: {}",
+                utc(parts[0].at_ms),
+                who(parts[0].writer.as_deref()),
+                counted(parts.len() as u64, "shard"),
+                each(|part| short(part.stretch.shard))
+            )?;
+            if let Some(kind) = kind {
+                let places = each(|part| Place::new(part.stretch, part.lsns.clone()).to_string());
+                remedy.print(&format!("undo {kind} {places}"), out)?;
+            }
+        }
+        if commands.len() > ROWS_SHOWN {
+            writeln!(out, "and {} earlier ones: --until shows them", commands.len() - ROWS_SHOWN)?;
+        }
+        if !commands.is_empty() {
+            writeln!(out)?;
+        }
+        Ok(())
+    }
+}
+
+/// Prints the users that were deleted within these times. Users are not in the log, so the archive knows only
+/// when a master first missed them.
+pub(super) fn print_deleted_users(
+    catalog: &Catalog,
+    times: Range<u64>,
+    remedy: &Remedy,
+    out: &mut dyn Write,
+) -> Result<()> {
+    let mut deleted: BTreeMap<String, u64> = BTreeMap::new();
+    for stretch in catalog.stretches.iter().filter(|stretch| stretch.last_ms() >= times.start) {
+        let all = setup::list(&*catalog.objects, stretch.id)?;
+        let first = all.iter().rposition(|entry| entry.at_ms < times.start).unwrap_or(0);
+        let mut before = BTreeMap::new();
+        for entry in all[first..].iter().filter(|entry| entry.at_ms < times.end) {
+            let users = match entry.read(&*catalog.objects) {
+                Ok(setup) => rules_of(setup.users.as_bytes()),
+                Err(error) => {
+                    writeln!(out, "note: deleted users may be missing here: {error}")?;
+                    continue;
+                }
+            };
+            for name in before.into_keys().filter(|name| !users.contains_key(name) && name != "default") {
+                let at_ms = deleted.entry(name).or_insert(entry.at_ms);
+                *at_ms = entry.at_ms.min(*at_ms);
+            }
+            before = users;
+        }
+    }
+    for (name, at_ms) in deleted.iter().take(ROWS_SHOWN) {
+        writeln!(
+            out,
+            "{}  or a little earlier: the user {} was deleted",
+            utc(*at_ms),
+            quoted(name.as_bytes())
+        )?;
+        let (only, until) = (shell_word(&format!("--only={name}")), utc(at_ms.saturating_sub(1)));
+        remedy.print(&format!("restore --users {only} --until {until}"), out)?;
+    }
+    if deleted.len() > ROWS_SHOWN {
+        writeln!(out, "and {} more users", deleted.len() - ROWS_SHOWN)?;
+    }
+    if !deleted.is_empty() {
+        writeln!(out)?;
+    }
+    Ok(())
+}
