@@ -13,7 +13,7 @@ use holdfast_storage::log::reader;
 use holdfast_storage::log::{RecordView, VisitError};
 use holdfast_tests::client::Reply;
 use holdfast_tests::cluster::{ClusterUnderTest, Suite, text_of, wait_for};
-use holdfast_tests::cluster_view::{info, info_number};
+use holdfast_tests::cluster_view::{cluster_info, info, info_number};
 use holdfast_tests::process::Node;
 
 const SUITE: Suite = Suite {
@@ -434,4 +434,101 @@ fn a_replica_takes_a_full_copy_after_its_masters_log_was_salvaged() {
         (!are_equal).then(|| format!("{digests:?}\n{}", replica.log()))
     });
     assert_eq!(info_number(master.address(), "sync_full").unwrap(), 1);
+}
+
+fn write_keys(node: &Node, numbers: std::ops::Range<usize>) {
+    let mut client = node.client();
+    numbers.for_each(|number| assert!(client.call(&["SET", &format!("key{number}"), "v"]).is_ok()));
+}
+
+#[test]
+fn salvage_does_not_call_a_log_that_is_older_than_the_images_harmless() {
+    let (directory, older) = (new_directory("older-log"), new_directory("older-log-copy"));
+    let mut node = Node::started(SUITE.binary, &directory, OPTIONS);
+    write_keys(&node, 0..10);
+    assert!(node.terminate().success());
+    assert!(Command::new("cp").arg("-a").args([&directory, &older]).status().unwrap().success());
+    node.start();
+    write_keys(&node, 10..20);
+    assert!(node.client().call(&["SAVE"]).is_ok());
+    write_keys(&node, 20..30);
+    node.kill();
+    fs::remove_dir_all(directory.join("wal")).unwrap();
+    let copied = Command::new("cp").arg("-a").args([&older.join("wal"), &directory]).status();
+    assert!(copied.unwrap().success());
+
+    let (is_done, output) = output_of(salvage(&directory, &[]));
+    assert!(is_done && output.contains("LOST") && !output.contains("Nothing is lost"), "{output}");
+    let (is_done, output) = output_of(salvage(&directory, &["--with", older.to_str().unwrap()]));
+    assert!(!is_done && !output.contains("start the node"), "{output}");
+    assert!(output_of(salvage(&directory, &["--accept-loss"])).0);
+    node.start();
+    assert_eq!(node.client().call(&["DBSIZE"]).integer(), 20);
+}
+
+#[test]
+fn salvage_rebuilds_a_damaged_image_from_the_log() {
+    let directory = new_directory("rebuilt");
+    let mut node = Node::started(SUITE.binary, &directory, OPTIONS);
+    write_keys(&node, 0..100);
+    assert!(node.client().call(&["SAVE"]).is_ok());
+    node.kill();
+    let image = files(&directory.join("images"), ".img").pop().unwrap();
+    flip(&image, fs::metadata(&image).unwrap().len() / 2);
+
+    let (is_done, output) = output_of(salvage(&directory, &[]));
+    assert!(is_done && output.contains("Nothing is lost") && !output.contains("Start the node"), "{output}");
+    let (is_done, output) = output_of(salvage(&directory, &["--accept-loss"]));
+    assert!(is_done, "{output}");
+    node.start();
+    assert_eq!(node.client().call(&["DBSIZE"]).integer(), 100);
+}
+
+/// The remedy of failure-modes.md for `metadata is empty`.
+#[test]
+fn the_keys_of_a_master_that_has_lost_its_metadata_are_imported() {
+    let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "no-metadata", 3, OPTIONS);
+    let addresses = cluster.addresses();
+    let holdfast = |words: &[&str]| {
+        let mut command = Command::new(SUITE.binary);
+        command.args(words);
+        let (is_done, output) = output_of(command);
+        assert!(is_done, "{output}");
+    };
+    holdfast(&["cluster", "create", "--replicas", "0", &addresses[0], &addresses[1], &addresses[2]]);
+    let lost = cluster.master_of_slot(0, 0);
+    let (living, key, id) = ((lost + 1) % 3, cluster.key_served_by(lost, "kept"), cluster.id(lost));
+    let succeeds = |cluster: &ClusterUnderTest, node, words: &[&str]| {
+        cluster.wait_until(&words.join(" "), LONG, || {
+            Some(cluster.ask(node, words)).filter(|reply| !reply.is_ok()).map(|reply| reply.to_string())
+        });
+    };
+    succeeds(&cluster, lost, &["SET", &key, "v"]);
+    let ranges = cluster.ask(lost, &["CLUSTER", "SLOTS"]).array();
+    let first = ranges.into_iter().map(Reply::array).find(|range| range[0].integer() == 0).unwrap();
+    let last = first[1].integer().to_string();
+    cluster.wait_until("all nodes to vote", LONG, || {
+        let voters = cluster_info(cluster.nodes[living].address(), "cluster_metadata_voters").unwrap();
+        voters.filter(|voters| voters.split(',').count() < 3)
+    });
+    cluster.kill9(lost);
+    let directory = cluster.nodes[lost].directory().to_owned();
+    fs::remove_dir_all(directory.join("metadata")).unwrap();
+    cluster.nodes[lost].spawn();
+    assert!(!cluster.nodes[lost].wait().success() && cluster.nodes[lost].log().contains("metadata is empty"));
+    let (is_done, output) = output_of(salvage(&directory, &[]));
+    assert!(
+        !is_done && output.contains("--cluster-enabled no") && !output.contains("start the node"),
+        "{output}"
+    );
+
+    let alone = Node::started(SUITE.binary, &directory, &["--cluster-enabled", "no"]);
+    succeeds(&cluster, living, &["CLUSTER", "DELSLOTSRANGE", "0", &last]);
+    succeeds(&cluster, living, &["CLUSTER", "ADDSLOTSRANGE", "0", &last]);
+    succeeds(&cluster, living, &["CLUSTER", "FORGET", &id]);
+    for node in [living, (lost + 2) % 3] {
+        succeeds(&cluster, node, &["SET", &cluster.key_served_by(node, "serves"), "v"]);
+    }
+    holdfast(&["import", "--from", &alone.address().to_string(), "--to", &addresses[living]]);
+    assert_eq!(cluster.ask(living, &["GET", &key]).text(), "v");
 }

@@ -67,13 +67,13 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
     if let Some(other) = &arguments.with {
         return repair_from_member(dir, other, out);
     }
-    let others = others(dir, out)?;
+    let known = others(dir, out)?;
+    let (has_metadata, others) = (known.is_some(), known.unwrap_or_default());
     if DataDir::open_read_only(dir)?.identity().outdated {
         return accept_outdated(dir, &others, arguments.accept_loss, out);
     }
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let later = if arguments.keep_later { RecordsAfterGap::Apply } else { RecordsAfterGap::LeaveOut };
-    let salvage = Salvage::examine(dir, threads, later)?;
+    let salvage = Salvage::examine(dir, threads(), later)?;
     let losses = salvage.losses();
     if losses.is_interrupted {
         writeln!(
@@ -81,7 +81,12 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
             "An earlier salvage was interrupted after it had given up the old log. Its output says what was lost. {} keys are left.",
             salvage.keys()
         )?;
-    } else if losses.lose_nothing() && losses.harmless.is_empty() {
+    } else if losses.need_no_salvage() && !has_metadata {
+        bail!(
+            "the data in {} need no salvage, and a salvage does not bring the metadata back",
+            dir.display()
+        );
+    } else if losses.need_no_salvage() && losses.harmless.is_empty() {
         bail!("the log in {} is sound: start the node", dir.display());
     }
     if !losses.is_interrupted {
@@ -112,7 +117,7 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
                  changed may\nthen have contents that they never had."
             )?;
         }
-        if losses.lose_nothing() {
+        if losses.need_no_salvage() {
             writeln!(
                 out,
                 "\nNothing is changed. Start the node: it goes on without the damaged part. Only if it refuses, run this again with \
@@ -120,17 +125,15 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
             )?;
             return Ok(());
         }
-        writeln!(
-            out,
-            "\nNothing is changed. To go on without what is lost, run this again with --accept-loss."
-        )?;
-        if others.iter().any(|other| other.is_in_sync) {
+        let aim = if losses.lose_nothing() { "rebuild the images" } else { "go on without what is lost" };
+        writeln!(out, "\nNothing is changed. To {aim}, run this again with --accept-loss.")?;
+        if !losses.lose_nothing() && others.iter().any(|other| other.is_in_sync) {
             writeln!(out, "First try to start a member that was in sync: it has what is lost here.")?;
         }
         return Ok(());
     }
     let kept = salvage.accept()?;
-    writeln!(out, "\nDone: start the node.")?;
+    writeln!(out, "\nDone: start the node{}.", if has_metadata { "" } else { " by itself" })?;
     if let Some(kept) = kept {
         let kept = kept.display();
         writeln!(
@@ -148,6 +151,10 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
         )?;
     }
     Ok(())
+}
+
+fn threads() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Lets a node go on with data from before its last start, if no other member has newer ones.
@@ -194,15 +201,19 @@ fn repair_from_member(dir: &Path, other: &Path, out: &mut dyn Write) -> Result<(
             dir.display()
         )
     })?;
-    if repaired.places.is_empty() {
-        bail!("the log in {} is sound: start the node", dir.display());
-    }
     for place in &repaired.places {
         writeln!(out, "put back: {place}")?;
     }
     for kept in &repaired.kept {
         writeln!(out, "The damaged file is kept: {}", kept.display())?;
     }
+    // The other log mends neither images nor an end that is missing.
+    ensure!(
+        Salvage::examine(dir, threads(), RecordsAfterGap::LeaveOut)?.losses().need_no_salvage(),
+        "there is damage that --with does not repair. `holdfast salvage {}`, without --with, shows it",
+        dir.display()
+    );
+    ensure!(!repaired.places.is_empty(), "the log in {} is sound: start the node", dir.display());
     writeln!(
         out,
         "\nDone, nothing is lost: start the node. If the other member is damaged, too, it repairs itself with this node's help."
@@ -210,14 +221,18 @@ fn repair_from_member(dir: &Path, other: &Path, out: &mut dyn Write) -> Result<(
     Ok(())
 }
 
-/// The other members of the node's shard. None when the node's metadata are damaged, too; then `out` says so.
-fn others(dir: &Path, out: &mut dyn Write) -> Result<Vec<OtherMember>> {
+/// The other members of the node's shard. `None` when its metadata are damaged or gone; then `out` says so.
+fn others(dir: &Path, out: &mut dyn Write) -> Result<Option<Vec<OtherMember>>> {
     let data = DataDir::open_offline(dir)?;
     let identity = data.identity();
     if !identity.in_group {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
-    let group = match OfflineGroup::open(&data.metadata(), data.boot()) {
+    let opened = match OfflineGroup::open(&data.metadata(), data.boot()) {
+        Ok(group) if group.known().group.is_none() => Err(format!("{} is empty", data.metadata().display())),
+        opened => opened.map_err(|error| error.to_string()),
+    };
+    let group = match opened {
         Ok(group) => group,
         Err(error) => {
             writeln!(
@@ -225,11 +240,11 @@ fn others(dir: &Path, out: &mut dyn Write) -> Result<Vec<OtherMember>> {
                 "It is not known whether another member of this shard has the data: {error}.\nWith these metadata the node starts only by \
                  itself (--cluster-enabled no). `holdfast import` copies its keys from there into a cluster."
             )?;
-            return Ok(Vec::new());
+            return Ok(None);
         }
     };
     let registry = &group.known().registry;
-    let Some((shard, register)) = registry.shard_of(identity.node) else { return Ok(Vec::new()) };
+    let Some((shard, register)) = registry.shard_of(identity.node) else { return Ok(Some(Vec::new())) };
     let members =
         registry.nodes.values().filter(|record| record.shard == shard && record.id != identity.node);
     let other = |record: &NodeRecord| {
@@ -241,7 +256,7 @@ fn others(dir: &Path, out: &mut dyn Write) -> Result<Vec<OtherMember>> {
                 .is_ok_and(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok()),
         }
     };
-    Ok(members.map(other).collect())
+    Ok(Some(members.map(other).collect()))
 }
 
 /// What is lost, as text.
@@ -257,6 +272,10 @@ fn describe_losses(losses: &Losses, keys: u64) -> String {
             lost.what
         ));
     }
+    let rebuilt =
+        |(slot, what)| format!("damaged: the image of slot {slot}: {what}. The log has all to rebuild it");
+    lines.extend(losses.rebuilt.iter().take(LINES_MAX).map(rebuilt));
+    lines.extend(and_more(losses.rebuilt.len(), "slots that can be rebuilt"));
     lines.extend(losses.images.iter().take(LINES_MAX).map(|(slot, image)| lost_image(*slot, image)));
     lines.extend(and_more(losses.images.len(), "slots whose image is damaged"));
     if let Some(what) = &losses.unknown_images {
@@ -280,6 +299,9 @@ fn describe_losses(losses: &Losses, keys: u64) -> String {
         .collect();
     let is_open = losses.places.iter().any(|place| !place.all_slots_known);
     lines.push(match (touched.len(), is_open) {
+        (count, _) if losses.unknown_images.is_some() => format!(
+            "Slots that are known to lose writes: {count} of 16384. Any other may be empty or older, too. {keys} keys are left."
+        ),
         (0, false) => format!("Nothing is lost. {keys} keys are there."),
         (count, false) => {
             format!("Slots that lose writes: {count} of 16384. All others lose nothing. {keys} keys are left.")
@@ -345,4 +367,15 @@ fn keys_text(keys: &Keys) -> String {
     }
     let names: Vec<String> = keys.named.iter().map(|key| quoted(key)).collect();
     format!("; keys {}{}", names.join(" "), if keys.and_more { " and more" } else { "" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn images_of_unknown_slots_are_a_loss() {
+        let losses = Losses { unknown_images: Some("a file is gone".into()), ..Losses::default() };
+        assert!(!describe_losses(&losses, 1).contains("Nothing is lost"));
+    }
 }

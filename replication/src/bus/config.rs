@@ -66,7 +66,8 @@ pub enum StartError {
     #[error(
         "{path} is empty, but this node has been a member of a cluster; refusing to begin a cluster of its own with its data. Bring \
          the directory back; or move the node's whole directory away, start the node empty and add it as a new replica (CLUSTER FORGET \
-         its old id); or, when a majority of the voters is gone for good, see `holdfast cluster recover`",
+         its old id); or, if no other node has its data, start it with --cluster-enabled no and copy its keys with `holdfast import`; \
+         or, when a majority of the voters is gone for good, see `holdfast cluster recover`",
         path = path.display()
     )]
     MetadataLost {

@@ -77,6 +77,9 @@ pub struct Losses {
     /// Slots that are empty afterwards. With [`RecordsAfterGap::Apply`] they have only what was written since
     /// their last image.
     pub images: BTreeMap<SlotId, LostImage>,
+    /// Slots whose damaged images the log replaces, each with what is damaged. They lose nothing, but a start
+    /// does not rebuild them: only a salvage does.
+    pub rebuilt: BTreeMap<SlotId, String>,
     /// Why further slots may be empty or older afterwards: image files are lost, and so is the index that
     /// said which slots they held.
     pub unknown_images: Option<String>,
@@ -93,6 +96,11 @@ pub struct Losses {
 }
 
 impl Losses {
+    /// Whether the node starts with everything that it had, without a salvage.
+    pub fn need_no_salvage(&self) -> bool {
+        self.lose_nothing() && self.rebuilt.is_empty()
+    }
+
     /// Whether the node can go on with everything that it had.
     pub fn lose_nothing(&self) -> bool {
         let Self { places, images, unknown_images, slots, doubtful, is_interrupted, .. } = self;

@@ -178,7 +178,7 @@ impl Salvage {
         match segments.last() {
             None if has_had_a_log => {
                 end = covered;
-                replay.note_missing(
+                replay.note_missing_end(
                     &directory.wal(),
                     covered,
                     imaged.max(covered),
@@ -192,11 +192,11 @@ impl Salvage {
                     || end < known_end
                     || is_newest_header_lost && last.records == 0 =>
             {
-                replay.note_missing(
+                replay.note_missing_end(
                     &directory.wal(),
                     end,
                     known_end.max(end),
-                    "the log's newest part is missing",
+                    "the log's newest part is missing, and all that was written after it",
                 );
             }
             _ => {}
@@ -207,7 +207,9 @@ impl Salvage {
         for (slot, (row, what)) in damaged_images {
             let is_whole =
                 !losses.doubtful.contains(&slot) && slots.with(slot, |slot| slot.sequence()) >= row.sequence;
-            if !is_whole {
+            if is_whole {
+                losses.rebuilt.insert(slot, what);
+            } else {
                 losses.slots.remove(&slot);
                 losses.images.insert(slot, LostImage { what, keys: row.keys });
             }

@@ -60,6 +60,13 @@ impl<'s> SalvageReplay<'s> {
         self.note_lost(lost, BTreeSet::new(), false, Keys::default());
     }
 
+    /// The log had at least the records up to `to_lsn`. Nothing says how many followed, so that is a loss
+    /// even if images hold all that are known.
+    pub(super) fn note_missing_end(&mut self, wal: &Path, from_lsn: Lsn, to_lsn: Lsn, what: &str) {
+        self.covered = Lsn::ZERO;
+        self.note_missing(wal, from_lsn, to_lsn, what);
+    }
+
     fn note_lost(&mut self, lost: LostPart, slots: BTreeSet<SlotId>, all_slots_known: bool, keys: Keys) {
         for held in std::mem::take(&mut self.group) {
             let slot = view_checked_record(&held.1, held.0).header.slot;
