@@ -69,6 +69,9 @@ pub(crate) fn prepare(
         "{} has no archive. `holdfast backup URL` keeps one moment without one",
         masters[0].address
     );
+    // Users are not in the log: a moment has those that were uploaded before it. This also waits for a folder
+    // that the node has yet to make. A trouble that lasts is met again afterwards.
+    bring_up_to_date(&mut masters, own_url);
     let objects =
         arguments.keys.open(arguments.archive.as_deref().unwrap_or(own_url), false, Some(&first))?;
     let is_free = objects.get(&format!("{}/{name}", marks_folder(cluster)), None)?.is_none();

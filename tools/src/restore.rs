@@ -110,6 +110,12 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
         None => archive.running.filter(|_| arguments.verify || arguments.from.archive.is_none()),
     };
     let catalog = archive.meant(own)?;
+    let is_named = arguments.from.cluster.is_some() || own == Some(catalog.cluster);
+    ensure!(
+        is_named || !arguments.replace || arguments.users || target == Some(catalog.cluster),
+        "these are the data of the cluster {0}, and the target does not say that it is of that cluster. To replace its keys all the same, add --cluster {0}",
+        catalog.cluster
+    );
     let chosen = moment::choose(&archive, catalog, arguments.until.as_deref(), arguments.before_flush)?;
     chosen.lines.iter().for_each(print_line);
     let setups = Setups::read(&*catalog.objects, &chosen.cuts, arguments.until.is_none());

@@ -16,6 +16,18 @@ fn run(client: &mut Client, lines: &[&str]) -> Reply {
     lines.iter().map(call).collect::<Vec<_>>().pop().expect("there is a command")
 }
 
+/// Fewer masters than `redis-cli` makes a cluster of.
+fn small_cluster(name: &str, count: usize) -> ClusterUnderTest {
+    let cluster = ClusterUnderTest::lone_nodes(SUITE, name, count, &SMALL);
+    let mut create = Command::new(SUITE.binary);
+    succeeded(&create.args(words("cluster create --replicas 0")).args(cluster.addresses()).output().unwrap());
+    cluster.wait_until("all nodes to serve", PATIENCE, || {
+        let mut states = (0..count).map(|node| cluster.ask(node, &["CLUSTER", "INFO"]).text());
+        states.find(|state| !state.contains("cluster_state:ok"))
+    });
+    cluster
+}
+
 impl Storage {
     /// A lone node in a directory of this name.
     fn node(&self, name: &str, options: &[&str]) -> (Node, String) {
@@ -38,7 +50,7 @@ impl Storage {
 
 #[test]
 fn the_flush_of_one_master_is_undone_there_alone_and_partitioned_sets_come_back_whole() {
-    let (storage, cluster) = (Storage::folder(), cluster_of_masters("one-shard", 2));
+    let (storage, cluster) = (Storage::folder(), small_cluster("one-shard", 2));
     (0..2).for_each(|node| assert!(cluster.ask(node, &["CONFIG", "SET", "archive", &storage.url()]).is_ok()));
     let (node, mut router) = (&cluster.addresses()[0], Router::new(&cluster.ports()));
     let mut call = |line: &str| router.call(&words(line)).unwrap();
@@ -112,6 +124,47 @@ fn one_writers_deletions_functions_and_users_are_undone_but_no_lock() {
 }
 
 #[test]
+fn an_undo_is_not_misled_by_a_backup_or_a_later_flush_and_its_line_has_the_login() {
+    let storage = Storage::folder();
+    let (server, node) = storage.node("node", &["--archive", &storage.url()]);
+    let (mut shop, mut purge) = (server.client(), server.client());
+    run(
+        &mut shop,
+        &["MSET {k}a 1 {k}gone 1 {k}newer 1 {k}renamed 1", "ACL SETUSER admin on nopass ~* +@all"],
+    );
+    run(&mut purge, &["CLIENT SETNAME purge", "DEL {k}a {k}gone {k}newer {k}renamed"]);
+    // It has the same records once more.
+    succeeded(&storage.line(&format!("mark careful --keep 1 --node {node}")));
+    let undo = storage.remedy(&node, "keys deleted by purge");
+    let keys = |client: &mut Client| {
+        BTreeSet::from_iter(run(client, &["KEYS *"]).array().iter().map(|key| key.text()[3..].to_owned()))
+    };
+    succeeded(&storage.line(&undo));
+    assert_eq!(Vec::from_iter(keys(&mut shop)), ["a", "gone", "newer", "renamed"]);
+
+    run(&mut shop, &["DEL {k}gone", "SET {k}newer 2", "RENAME {k}renamed {k}other", "FLUSHALL"]);
+    succeeded(&storage.line(&undo));
+    assert_eq!(Vec::from_iter(keys(&mut shop)), ["a"]);
+
+    let diff = succeeded(&storage.line(&format!("wal diff --node {node} --user admin -a hunter2")));
+    assert!(diff.contains("--user admin --into") && !diff.contains("hunter2"), "{diff}");
+}
+
+#[test]
+fn a_mark_has_the_users_of_its_moment() {
+    let storage = Storage::folder();
+    let (server, node) = storage.node("node", &["--archive", &storage.url(), "--archive-delay", "3600"]);
+    let mut client = server.client();
+    succeeded(&storage.line(&format!("mark first --node {node}")));
+    run(&mut client, &["ACL SETUSER app on >pw +get (~other +set)"]);
+    let rules = run(&mut client, &["ACL LIST"]);
+    succeeded(&storage.line(&format!("mark second --node {node}")));
+    run(&mut client, &["ACL DELUSER app"]);
+    succeeded(&storage.line(&format!("restore --users --until second --into {node}")));
+    assert_eq!(run(&mut client, &["ACL LIST"]), rules);
+}
+
+#[test]
 fn another_clusters_data_come_only_when_it_is_named_and_only_into_databases_that_exist() {
     let storage = Storage::folder();
     let url = storage.url();
@@ -126,6 +179,13 @@ fn another_clusters_data_come_only_when_it_is_named_and_only_into_databases_that
     for line in [restore("upgrade"), restore(&early), undo.replace(&test, &live)] {
         assert!(failed(&storage.line(&line)).contains("--cluster"), "{line}");
     }
+    // The only backup at a path may be another cluster's, too.
+    let backups = format!("file://{}/up/backups", storage.root.path().display());
+    succeeded(&storage.line(&format!("backup {backups} --node {test}")));
+    let foreign = storage.line(&format!("restore --archive {backups} --database 0 --replace --into {live}"));
+    assert!(failed(&foreign).contains("--cluster"));
+    let to_directory = format!("restore --node {test} --dir {}/old", storage.root.path().display());
+    assert!(succeeded(&storage.line(&to_directory)).contains("--databases 10"));
     let position = run(&mut staging.client(), &["HF.ARCHIVE POSITION"]).array();
     let id = position.iter().map(Reply::text).skip_while(|word| word != "cluster").nth(1).unwrap();
     let named = format!("{} --cluster {id}", restore("upgrade"));
@@ -139,7 +199,7 @@ fn another_clusters_data_come_only_when_it_is_named_and_only_into_databases_that
 fn the_archive_alone_has_the_users_and_the_configuration_without_secrets() {
     let storage = Storage::folder();
     let (url, backups) = (storage.url(), format!("file://{}/up/backups", storage.root.path().display()));
-    let mut cluster = cluster_of_masters("users", 1);
+    let mut cluster = small_cluster("users", 1);
     let (mut admin, node) = (cluster.client(0), cluster.addresses()[0].clone());
     run(&mut admin, &[&format!("CONFIG SET archive {url} masterauth hunter2"), "SET key v"]);
     run(&mut admin, &["ACL SETUSER app on >hunter3 ~key +get", "CONFIG SET maxmemory 3000000000"]);

@@ -476,7 +476,7 @@ impl Sender {
         print_locks(self.locks);
         if self.ended_again > 0 {
             print_line(format!(
-                "Left out: {} that clients wrote again since, and then deleted or let expire; --replace brings the old values",
+                "Left out: {} that clients wrote again since, and that are gone again; --replace brings the old values",
                 counted(self.ended_again, "key")
             ));
         }

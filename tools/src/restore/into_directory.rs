@@ -48,8 +48,8 @@ pub(super) fn restore(
         std::fs::remove_dir_all(&unfinished)
             .with_context(|| format!("cannot delete {}", unfinished.display()))?;
     }
-    let keys = match write(reading, &unfinished, raises_tokens, setup) {
-        Ok(keys) => keys,
+    let (keys, databases) = match write(reading, &unfinished, raises_tokens, setup) {
+        Ok(counts) => counts,
         Err(error) if !unfinished.exists() || std::fs::remove_dir_all(&unfinished).is_ok() => {
             return Err(error);
         }
@@ -66,23 +66,28 @@ pub(super) fn restore(
         sync_directory(directory)
     })();
     moved.with_context(|| format!("cannot move the files out of {}", unfinished.display()))?;
+    // A node hides the keys of databases that it does not have.
+    let databases = if databases > 1 { format!(" --databases {databases}") } else { String::new() };
     print_line(format!(
-        "{} restored. To serve them: holdfast server --dir {} --port 6390",
+        "{} restored. To serve them: holdfast server --dir {} --port 6390{databases}",
         counted(keys, "key"),
         directory.display()
     ));
     Ok(())
 }
 
-fn write(reading: &Reading, root: &Path, raises_tokens: bool, setup: Option<&Setup>) -> Result<u64> {
+/// Returns the number of keys, and of the databases that they need.
+fn write(reading: &Reading, root: &Path, raises_tokens: bool, setup: Option<&Setup>) -> Result<(u64, u8)> {
     let (mut directory, mut keys, mut sets) = (NewDirectory::create(root)?, 0, BTreeSet::new());
-    let mut locks = 0;
+    let (mut locks, mut databases) = (0, 0);
     let extras = reading.for_each_key(&mut |key| {
         if is_lock(key.value, key.expiry_ms) {
             locks += 1;
             return Ok(());
         }
-        keys += u64::from(key.database.is_selectable());
+        if key.database.is_selectable() {
+            (keys, databases) = (keys + 1, databases.max(key.database.0 + 1));
+        }
         if let Some(set) = Directory::of_value(Some(key.value)).filter(|_| !reading.is_all()) {
             sets.insert((key.slot, set.id.set_key(key.slot)));
             sets.extend((0..set.parts).flat_map(|part| {
@@ -113,5 +118,5 @@ fn write(reading: &Reading, root: &Path, raises_tokens: bool, setup: Option<&Set
         directory.raise_tokens(extras.token)?;
     }
     directory.finish().map_err(|error| anyhow!(error))?;
-    Ok(keys)
+    Ok((keys, databases))
 }

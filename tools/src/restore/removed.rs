@@ -36,9 +36,16 @@ impl Point {
         Self { stretch, lsn: record.lsn, at_ms: record.header.wall_clock_ms }
     }
 
-    /// Within a shard the log says it. Between shards only the clocks can.
+    /// Within a stretch the log says it. Otherwise only the clocks can, but two stretches of a shard may have
+    /// the same record.
     fn is_after(self, other: Self) -> bool {
-        if self.stretch == other.stretch { self.lsn > other.lsn } else { self.at_ms >= other.at_ms }
+        if self.stretch == other.stretch {
+            self.lsn > other.lsn
+        } else if self.stretch.shard == other.stretch.shard {
+            (self.at_ms, self.lsn) > (other.at_ms, other.lsn)
+        } else {
+            self.at_ms >= other.at_ms
+        }
     }
 }
 
@@ -47,8 +54,8 @@ struct Removed {
     value: Value,
     expiry_ms: Option<u64>,
     point: Point,
-    /// The last thing that has happened to the key since, and whether that was a client's change of it.
-    since: Option<(Point, bool)>,
+    /// A client has changed the key since.
+    is_written_since: bool,
 }
 
 type BySlot = BTreeMap<SlotId, BTreeMap<(DatabaseId, Vec<u8>), Removed>>;
@@ -130,7 +137,8 @@ impl<'c> Scene<'c> {
                 let mut keep = |name: &[u8], value: ValueRef<'_>, expiry_ms| {
                     let (all, name) = (found.entry(slot).or_default(), (*database, name.to_vec()));
                     if all.get(&name).is_none_or(|known| !known.point.is_after(point)) {
-                        all.insert(name, Removed { value: copy(value), expiry_ms, point, since: None });
+                        let value = copy(value);
+                        all.insert(name, Removed { value, expiry_ms, point, is_written_since: false });
                     }
                 };
                 let keys = data[place].keyspace(*database);
@@ -158,20 +166,13 @@ fn copy(value: ValueRef<'_>) -> Value {
 
 impl Removed {
     fn as_key<'k>(&'k self, slot: SlotId, (database, name): &'k (DatabaseId, Vec<u8>)) -> Key<'k> {
-        let is_written_since = self.since.is_some_and(|(_, is_written)| is_written);
         Key {
             slot,
             database: *database,
             name,
             value: self.value.as_ref(),
             expiry_ms: self.expiry_ms,
-            is_written_since,
-        }
-    }
-
-    fn note(&mut self, point: Point, is_written: bool) {
-        if point.is_after(self.point) && self.since.is_none_or(|(last, _)| !last.is_after(point)) {
-            self.since = Some((point, is_written));
+            is_written_since: self.is_written_since,
         }
     }
 }
@@ -241,6 +242,10 @@ impl<'c> Accident<'c> {
         let Some(first_ms) = points.iter().map(|point| point.at_ms).min() else { return Ok(()) };
         for stretch in &self.catalog.stretches {
             let own = points.iter().filter(|point| point.stretch == stretch.id).map(|point| point.lsn).min();
+            // A backup repeats a part of the history, and a timeline that was not chosen is none of it.
+            if own.is_none() && self.catalog.of_shard(stretch.id.shard).all(|other| other.id != stretch.id) {
+                continue;
+            }
             let is_earlier = |piece: &&Piece| {
                 own.is_none_or(|lsn| piece.end <= lsn)
                     && piece.name.newest_ms + CLOCKS_DIFFER_MS_MAX < first_ms
@@ -257,25 +262,25 @@ impl<'c> Accident<'c> {
         Ok(())
     }
 
-    /// Notes which of these keys were written again. If such a key is missing now, it was deleted on purpose
-    /// or has expired, unless a flush or an eviction took it.
+    /// Notes which of these keys were written again. Their old values are outdated, whatever has removed the
+    /// new ones. RESTORE does not count, so that an undo can be repeated after an eviction or another flush.
     fn note_later_writes(&self, found: &mut BySlot) -> Result<()> {
         let points: Vec<Point> = found.values().flat_map(BTreeMap::values).map(|key| key.point).collect();
         let read = self.visit_later(&points, &mut |point, record, changes| {
             let Some(keys) = found.get_mut(&record.header.slot) else { return };
             for (database, mutation) in &changes.mutations {
-                let (name, is_written) = match mutation {
-                    Mutation::FlushSlot => {
-                        let flushed = keys.iter_mut().filter(|((of, _), _)| of == database);
-                        flushed.for_each(|(_, key)| key.note(point, false));
-                        continue;
-                    }
-                    Mutation::Delete { key, reason: DeleteReason::Evicted } => (Some(&**key), false),
-                    Mutation::Rename { to, .. } | Mutation::Copy { to, .. } => (Some(&**to), true),
-                    _ => (mutation.key(), true),
+                let names = match mutation {
+                    Mutation::Restore { .. }
+                    | Mutation::RestoreMore { .. }
+                    | Mutation::Delete { reason: DeleteReason::Evicted, .. } => continue,
+                    Mutation::Rename { from, to } => [Some(&**from), Some(&**to)],
+                    Mutation::Copy { to, .. } => [None, Some(&**to)],
+                    _ => [mutation.key(), None],
                 };
-                if let Some(key) = name.and_then(|name| keys.get_mut(&(*database, name.to_vec()))) {
-                    key.note(point, is_written);
+                for name in names.into_iter().flatten() {
+                    if let Some(key) = keys.get_mut(&(*database, name.to_vec())) {
+                        key.is_written_since |= point.is_after(key.point);
+                    }
                 }
             }
         });
@@ -305,9 +310,11 @@ impl<'c> Accident<'c> {
                 match mutation {
                     _ if found.get(name).is_some_and(|(known, ..)| is_settled(*known)) => {}
                     Mutation::Delete { .. } => {
-                        drop(found.insert(name.clone(), (point, record.end(), record.header.slot)))
+                        found.insert(name.clone(), (point, record.end(), record.header.slot));
                     }
-                    _ if !point.is_after(ended) => drop(found.remove(name)),
+                    _ if !point.is_after(ended) => {
+                        found.remove(name);
+                    }
                     _ => {}
                 }
             }

@@ -21,6 +21,7 @@ use super::removals::{ROWS_MAX, ROWS_SHOWN, Remedy, Removals, Who, print_deleted
 use super::sources::{Logs, Span};
 use crate::accident::{Place, writer_word};
 use crate::archives::DEFAULT_NODE;
+use crate::login::Login;
 use crate::print::{Colour, Painter, counted, grouped, quoted, table};
 
 /// Keys are counted one by one up to about this much memory. Deleted ones get as much again.
@@ -109,9 +110,16 @@ fn options_for(span: &Span, catalog: &Catalog, is_running: bool) -> String {
     }
     words.extend(options.keys.archive_key_file.clone().map(|file| ("archive-key-file", file)));
     words.extend(options.without.iter().map(|shard| ("without", shard.clone())));
+    // The password is left out, because the line is printed and passed around.
+    let Login { user, tls, cacert, cert, key, password: _ } = &options.login;
+    words.extend(user.clone().map(|user| ("user", user)));
+    for (name, file) in [("cacert", cacert), ("cert", cert), ("key", key)] {
+        words.extend(file.as_ref().map(|file| (name, file.display().to_string())));
+    }
     let node = if is_running { options.node.as_deref().unwrap_or(DEFAULT_NODE) } else { "HOST:PORT" };
     words.push(("into", node.to_owned()));
-    words.iter().map(|(name, value)| format!(" --{name} {}", shell_word(value))).collect()
+    let words = words.iter().map(|(name, value)| format!(" --{name} {}", shell_word(value)));
+    tls.then(|| " --tls".to_owned()).into_iter().chain(words).collect()
 }
 
 fn print_table(out: &mut dyn Write, head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Result<()> {
