@@ -341,7 +341,7 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
             let (reply, databases) = (ReplyWriter::new(&mut replies, protocol), node.databases);
             let mut inner =
                 DataContext { arguments: words, data: context.data, reply, rng: context.rng, databases };
-            scripting::functions::manage(node, &mut inner)?;
+            scripting::functions::manage(node, None, &mut inner)?;
             replies.clear();
         }
     }

@@ -116,10 +116,15 @@ pub fn call(
     })
 }
 
-/// FUNCTION LOAD, DELETE, FLUSH, LIST, STATS, DUMP, RESTORE, KILL, HELP
-pub fn manage(node: &Arc<Node>, context: &mut DataContext<'_, '_>) -> CommandResult {
+/// FUNCTION LOAD, DELETE, FLUSH, LIST, STATS, DUMP, RESTORE, KILL, HELP. The log names the client of
+/// `session` as the writer.
+pub fn manage(
+    node: &Arc<Node>,
+    mut session: Option<&mut Session>,
+    context: &mut DataContext<'_, '_>,
+) -> CommandResult {
     loop {
-        match try_to_manage(node, context) {
+        match try_to_manage(node, session.as_deref_mut(), context) {
             // The libraries have changed since they were read.
             Err(Refusal::Stale) => refresh(node),
             Err(Refusal::Final(error)) => return Err(error),
@@ -139,7 +144,11 @@ impl From<CommandError> for Refusal {
     }
 }
 
-fn try_to_manage(node: &Arc<Node>, context: &mut DataContext<'_, '_>) -> Result<(), Refusal> {
+fn try_to_manage(
+    node: &Arc<Node>,
+    session: Option<&mut Session>,
+    context: &mut DataContext<'_, '_>,
+) -> Result<(), Refusal> {
     let DataContext { arguments, data, reply, .. } = context;
     let loaded = node.libraries.now();
     show(node, data, &loaded);
@@ -153,14 +162,14 @@ fn try_to_manage(node: &Arc<Node>, context: &mut DataContext<'_, '_>) -> Result<
             let name = library_name(code)?;
             let mut libraries = Changes::new(&loaded);
             libraries.add(node, &name, code, replaces)?;
-            libraries.apply(node, data)?;
+            libraries.apply(node, session, data)?;
             reply.bulk(name.as_bytes());
         }
         (b"delete", [name]) => {
             let name = String::from_utf8_lossy(name);
             let mut libraries = Changes::new(&loaded);
             libraries.remove(&name).ok_or(text("ERR Library not found"))?;
-            libraries.apply(node, data)?;
+            libraries.apply(node, session, data)?;
             reply.ok();
         }
         (b"flush", how @ ([] | [_])) => {
@@ -169,7 +178,7 @@ fn try_to_manage(node: &Arc<Node>, context: &mut DataContext<'_, '_>) -> Result<
             }
             let mut libraries = Changes::new(&loaded);
             libraries.remove_all();
-            libraries.apply(node, data)?;
+            libraries.apply(node, session, data)?;
             reply.ok();
         }
         (b"list", _) => list(reply, arguments, &loaded)?,
@@ -201,7 +210,7 @@ fn try_to_manage(node: &Arc<Node>, context: &mut DataContext<'_, '_>) -> Result<
                 }
                 libraries.add(node, &name, code, replaces)?;
             }
-            libraries.apply(node, data)?;
+            libraries.apply(node, session, data)?;
             reply.ok();
         }
         (b"kill", []) => {
@@ -270,7 +279,12 @@ impl<'l> Changes<'l> {
     }
 
     /// Writes the changes as one group of the log.
-    fn apply(self, node: &Node, data: &LockedSlots<'_>) -> Result<(), Refusal> {
+    fn apply(
+        self,
+        node: &Node,
+        session: Option<&mut Session>,
+        data: &LockedSlots<'_>,
+    ) -> Result<(), Refusal> {
         if data.ids().next().is_some() {
             return Err(CommandError::NotInTransaction.into());
         }
@@ -302,6 +316,9 @@ impl<'l> Changes<'l> {
         for (name, library) in &self.new {
             let (key, value) = (name.as_bytes().into(), library.to_bytes().into());
             held.mutate_in(library.slot, &Mutation::SetString { key, value, expiry: Expiry::Clear });
+        }
+        if let Some(session) = session.filter(|_| held.has_changes()) {
+            node.writer_numbers.sign(&mut held, &session.info, &mut session.writer);
         }
         data.note_shown_lsn(held.commit().map_err(|error| CommandError::misconf(&error))?);
         Ok(())

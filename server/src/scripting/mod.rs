@@ -60,7 +60,7 @@ pub fn command(
         ScriptCommand::Run { by_sha, read_only } => eval::run(node, session, context, by_sha, read_only),
         ScriptCommand::Manage => eval::manage(node, context),
         ScriptCommand::Call { read_only } => functions::call(node, session, context, read_only),
-        ScriptCommand::Functions => functions::manage(node, context),
+        ScriptCommand::Functions => functions::manage(node, Some(session), context),
     }
 }
 

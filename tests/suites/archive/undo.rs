@@ -116,7 +116,7 @@ fn one_writers_deletions_functions_and_users_are_undone_but_no_lock() {
     succeeded(&storage.line(&format!("{undo} --replace")));
     assert!(shop.call(&["HF.FENCED", "lock", &old.to_string(), "SET", "a", "0"]).is_error_code("FENCED"));
 
-    for text in ["FUNCTION DELETE or FLUSH", "the user \"app\" was deleted"] {
+    for text in ["FLUSH of the functions of \"shop\" by it", "the user \"app\" was deleted"] {
         succeeded(&storage.line(&storage.remedy(&node, text)));
     }
     assert_eq!(run(&mut shop, &["FCALL one 0"]).integer(), 1);
