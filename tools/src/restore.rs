@@ -45,9 +45,6 @@ pub struct RestoreArguments {
     /// mark or a backup. Default: the newest that there is
     #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
     until: Option<String>,
-    /// Shards that were flushed in the minute after --until go on up to the last write before their flush
-    #[arg(long, requires = "until")]
-    before_flush: bool,
     /// Copy the keys into this running cluster or lone node. Keys that exist there stay as they are
     #[arg(long, value_name = "HOST:PORT")]
     into: Option<String>,
@@ -116,7 +113,7 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
         "these are the data of the cluster {0}, and the target does not say that it is of that cluster. To replace its keys all the same, add --cluster {0}",
         catalog.cluster
     );
-    let chosen = moment::choose(&archive, catalog, arguments.until.as_deref(), arguments.before_flush)?;
+    let chosen = moment::choose(&archive, catalog, arguments.until.as_deref())?;
     chosen.lines.iter().for_each(print_line);
     let setups = Setups::read(&*catalog.objects, &chosen.cuts, arguments.until.is_none());
     if arguments.show_config {

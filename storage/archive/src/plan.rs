@@ -2,9 +2,6 @@
 //! shard a moment is exact. Between shards a time is as exact as the clocks of their masters agree.
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
-use holdfast_storage::log::{MORE_FOLLOWS, RecordKind, RecordView};
-use holdfast_storage::mutation::{Mutation, decode_body};
-use holdfast_storage::writers::WriterNumber;
 
 use crate::catalog::{Catalog, Occurrence};
 use crate::contents::{Index, Mark};
@@ -14,9 +11,6 @@ use crate::records::Records;
 use crate::stretch::{CLOCKS_DIFFER_MS_MAX, DISORDER_MS_MAX, Piece, Stretch};
 use crate::timeline::heads;
 
-/// The shards of one FLUSHALL are flushed within this time.
-pub const FLUSH_LASTS_MS_MAX: u64 = 60_000;
-
 /// What is to be restored.
 #[derive(Clone, Debug)]
 pub enum Moment {
@@ -24,8 +18,6 @@ pub enum Moment {
     Newest,
     /// Each shard up to its first record that is later than this time, ms since 1970.
     Time(u64),
-    /// The same, but a shard that is flushed within [`FLUSH_LASTS_MS_MAX`] goes on up to the flush.
-    BeforeFlush(u64),
     /// A mark.
     Mark(Mark),
 }
@@ -47,9 +39,6 @@ pub enum PlanError {
         "a clock of the shard {0} went back, so this time came twice in its log: at LSN {1} and at LSN {2}"
     )]
     TimeCameTwice(ShardId, Lsn, Lsn),
-    /// No shard was flushed then.
-    #[error("no FLUSHALL or FLUSHDB follows within a minute")]
-    NoFlush,
     /// The archive began later.
     #[error("the archive begins after this moment")]
     TooEarly,
@@ -91,7 +80,7 @@ pub fn plan(catalog: &Catalog, moment: &Moment) -> Result<Vec<Cut>, PlanError> {
             }
             return Ok(cuts);
         }
-        Moment::Time(at_ms) | Moment::BeforeFlush(at_ms) => Some(at_ms),
+        Moment::Time(at_ms) => Some(at_ms),
         Moment::Newest => None,
     };
     let mut firsts = shards.keys().flat_map(|shard| catalog.of_shard(*shard)).filter_map(Stretch::first_ms);
@@ -103,7 +92,6 @@ pub fn plan(catalog: &Catalog, moment: &Moment) -> Result<Vec<Cut>, PlanError> {
         .filter_map(|(shard, _)| catalog.of_shard(*shard).map(Stretch::last_ms).max())
         .min()
         .unwrap_or_default();
-    let mut has_flush = false;
     for (&shard, &gone_ms) in &shards {
         let is_needed = gone_ms.is_none_or(|gone_ms| at_ms.is_some_and(|at_ms| at_ms < gone_ms));
         let stretch = match stretch_at(catalog, shard, at_ms)? {
@@ -115,17 +103,12 @@ pub fn plan(catalog: &Catalog, moment: &Moment) -> Result<Vec<Cut>, PlanError> {
             None if is_needed => return Err(PlanError::Lacks(shard)),
             _ => continue,
         };
-        let (mut lsn, mut cut_ms) = match at_ms {
+        let (lsn, cut_ms) = match at_ms {
             Some(at_ms) => (place_of_time(catalog, stretch, at_ms)?, at_ms),
             None => (stretch.end(), stretch.last_ms()),
         };
         if lsn == stretch.end() {
             stretch.check_end()?;
-        }
-        if let Moment::BeforeFlush(_) = moment
-            && let Some(flush) = first_flush(catalog, stretch, lsn, cut_ms)?
-        {
-            ((lsn, cut_ms), has_flush) = (flush, true);
         }
         let mut cut = cut_at(catalog, stretch, lsn, at_ms.unwrap_or(first_end_ms))?;
         // Others may have seen its slots go before it has uploaded that.
@@ -135,7 +118,7 @@ pub fn plan(catalog: &Catalog, moment: &Moment) -> Result<Vec<Cut>, PlanError> {
         });
         cuts.push(cut);
     }
-    if matches!(moment, Moment::BeforeFlush(_)) && !has_flush { Err(PlanError::NoFlush) } else { Ok(cuts) }
+    Ok(cuts)
 }
 
 /// The stretch that has this time of the shard, or its newest state.
@@ -215,32 +198,6 @@ fn place_of_time(catalog: &Catalog, stretch: &Stretch, at_ms: u64) -> Result<Lsn
     let known = stretch.indexes.iter().rfind(|index| index.at_ms <= at_ms && index.end <= place);
     stretch.between(known.map_or(from, |index| index.end), place)?;
     Ok(place)
-}
-
-/// Whether a client's FLUSHALL or FLUSHDB has made this record.
-pub fn is_flush(record: &RecordView<'_>) -> bool {
-    let mut has_flush = false;
-    record.header.kind == RecordKind::Mutations
-        && !WriterNumber::of(&record.header).is_move()
-        && decode_body(record.body, |mutation| has_flush |= mutation == Mutation::FlushSlot).is_ok()
-        && has_flush
-}
-
-/// Where the first group with a flush begins, and its time.
-fn first_flush(catalog: &Catalog, stretch: &Stretch, from: Lsn, at_ms: u64) -> Result<Option<(Lsn, u64)>> {
-    let last_ms = at_ms + FLUSH_LASTS_MS_MAX;
-    let last = stretch.pieces.iter().find(|piece| piece.end > from && piece.name.newest_ms > last_ms);
-    let pieces = stretch.between(from, last.map_or(stretch.end(), |piece| piece.end))?;
-    let (mut records, mut group) = (Records::new(&catalog.objects, stretch.id, &pieces), from);
-    while let Some(record) = records.take()?.filter(|record| record.header.wall_clock_ms <= last_ms) {
-        if is_flush(&record) {
-            return Ok(Some((group, record.header.wall_clock_ms)));
-        }
-        if record.header.flags & MORE_FOLLOWS == 0 {
-            group = record.end();
-        }
-    }
-    Ok(None)
 }
 
 fn at_mark(catalog: &Catalog, shard: ShardId, lsn: Lsn, epoch: Epoch, mark: &Mark) -> Result<Cut, PlanError> {

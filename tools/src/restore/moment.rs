@@ -1,6 +1,6 @@
 //! Which moment of which cluster the operator means, what it promises, and why it cannot be had.
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, bail};
 use holdfast_archive::catalog::Catalog;
 use holdfast_archive::names::is_mark_name;
 use holdfast_archive::plan::{Cut, Moment, PlanError, plan};
@@ -19,12 +19,7 @@ pub(super) struct Chosen<'a> {
 }
 
 /// The moment `until` of this cluster of the archive.
-pub(super) fn choose<'a>(
-    archive: &Archive,
-    catalog: &'a Catalog,
-    until: Option<&str>,
-    before_flush: bool,
-) -> Result<Chosen<'a>> {
+pub(super) fn choose<'a>(archive: &Archive, catalog: &'a Catalog, until: Option<&str>) -> Result<Chosen<'a>> {
     let at_ms = until
         .filter(|until| !is_mark_name(until))
         .map(time::parse)
@@ -38,7 +33,6 @@ pub(super) fn choose<'a>(
             utc(now_ms)
         );
     }
-    ensure!(at_ms.is_some() || !before_flush, "--before-flush needs a time as --until");
     let (url, contents) = (&archive.url, || contents(archive, catalog));
     let moment = match (until, at_ms) {
         (_, Some(at_ms)) if !catalog.is_continuous() => bail!(
@@ -46,7 +40,6 @@ pub(super) fn choose<'a>(
             utc(at_ms),
             contents()
         ),
-        (_, Some(at_ms)) if before_flush => Moment::BeforeFlush(at_ms),
         (_, Some(at_ms)) => Moment::Time(at_ms),
         (Some(name), None) if catalog.marks.iter().any(|mark| mark == name) => {
             Moment::Mark(catalog.mark(name)?)
@@ -78,7 +71,6 @@ fn contents(archive: &Archive, catalog: &Catalog) -> String {
 fn explain(archive: &Archive, catalog: &Catalog, error: &PlanError) -> anyhow::Error {
     let advice = match error {
         PlanError::Archive(error) => return anyhow!("{}: {error}", archive.url),
-        PlanError::NoFlush => return anyhow!("{error}; `holdfast wal diff` shows when they were"),
         PlanError::Lacks(shard) => format!(
             "Choose a moment that it has, or restore the other shards with --without {}",
             short(*shard)
@@ -101,10 +93,6 @@ fn describe(archive: &Archive, moment: &Moment, cuts: &[Cut]) -> Vec<String> {
         Moment::Time(_) => (
             format!("as of {first}"),
             "Each shard is exact by its master's clock. Between shards the moment is as exact as these clocks agree",
-        ),
-        Moment::BeforeFlush(_) => (
-            format!("as of just before the flush, from {first} to {last}"),
-            "Each flushed shard has all writes up to its own flush",
         ),
         Moment::Newest => {
             (format!("with all that it has, up to {last}"), "Each shard goes as far as its own archive")
