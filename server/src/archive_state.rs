@@ -35,6 +35,8 @@ pub struct Report {
     pub is_replica: bool,
     /// Why the last step has failed; empty if it has not.
     pub error: String,
+    /// It has failed for want of a key, or the last check has. Waiting for the storage does not help then.
+    pub lacks_key: bool,
     /// Since when this node has had something to upload, wall clock, ms; `None`: it has nothing, or is no
     /// master.
     pub due_since_ms: Option<u64>,
@@ -51,11 +53,11 @@ pub enum Health {
     Starting,
     /// The storage fails or is slow, but this node still has all that it lacks.
     Behind,
-    /// The present moment lacks an object, until the master has mended that.
+    /// The present moment lacks an object, until the master has mended that. Or a key is missing.
     Damaged,
     /// It has another log of this shard, too.
     Forked,
-    /// This node does not see there what others upload.
+    /// This node does not see there what others upload, or cannot decrypt it.
     Unshared,
     /// The present moment cannot be restored, until the images of all slots are uploaded.
     Gap,
@@ -89,8 +91,9 @@ impl Report {
     pub fn note_step(&mut self, uploader: Option<&Uploader>, error: Option<&ArchiveError>) {
         self.progress = uploader.map(|uploader| uploader.progress).unwrap_or_default();
         self.verdict = uploader.map(|uploader| uploader.verdict().clone()).unwrap_or_default();
-        self.error =
-            error.map(ToString::to_string).or_else(|| self.verdict.error.clone()).unwrap_or_default();
+        let error = error.or(self.verdict.error.as_ref());
+        self.lacks_key = matches!(error, Some(ArchiveError::Key(_)));
+        self.error = error.map(ToString::to_string).unwrap_or_default();
     }
 
     /// For how long acknowledged writes may be missing in the archive, ms. Only a master knows it.
@@ -111,6 +114,7 @@ impl Report {
             {
                 Health::Gap
             }
+            () if self.lacks_key => Health::Damaged,
             () if !self.error.is_empty() || self.behind_ms() > config.archive_delay * 1000 + GRACE_MS => {
                 Health::Behind
             }
@@ -120,20 +124,26 @@ impl Report {
             () if !self.verdict.absent.is_empty() && (self.is_replica || stretch.is_some()) => {
                 Health::Unshared
             }
+            () if self.verdict.other_key.is_some() => Health::Unshared,
             () => Health::Ok,
         }
     }
 
     /// What is wrong in this state, in one line; empty if nothing is known.
     pub fn trouble(&self, health: Health) -> String {
-        let Verdict { rivals, absent, damage, .. } = &self.verdict;
+        let Verdict { rivals, absent, other_key, damage, .. } = &self.verdict;
         match health {
             Health::Forked => {
                 let (own, others) = (self.progress.stretch.unwrap_or_default().number, rivals.iter());
                 let others: Vec<String> = others.map(u64::to_string).collect();
                 format!("this node writes the stretch {own}, and another log is in {}", others.join(" and "))
             }
-            Health::Damaged => damage.clone().unwrap_or_else(|| "another node has written to it".to_owned()),
+            Health::Damaged if !self.lacks_key => {
+                damage.clone().unwrap_or_else(|| "another node has written to it".to_owned())
+            }
+            Health::Unshared if let Some(why) = other_key => {
+                format!("another shard has another archive-key-file: {why}")
+            }
             Health::Unshared => {
                 let shards: Vec<String> =
                     absent.iter().map(|shard| shard.to_string()[..8].to_owned()).collect();

@@ -2,39 +2,27 @@
 
 use std::sync::Arc;
 
-use holdfast_archive::Result;
-use holdfast_archive::names::StretchId;
-use holdfast_archive::objects::Objects;
-use holdfast_archive::setup::{Keeper, Setup};
+use holdfast_archive::setup::Setup;
 
 use crate::config::Config;
 use crate::node::Node;
 use crate::users::lines::text_of;
 
-/// The setup of one archive or backup.
+/// The setup of one archive or backup, with the version of the users and the configuration that it is made
+/// of.
 #[derive(Default)]
-pub struct ArchivedSetup {
-    /// Decides when it is written.
-    pub keeper: Keeper,
-    /// The version of the users and the configuration from which the setup was made last, and that setup.
-    made: Option<(u64, Arc<Config>, Arc<Setup>)>,
-}
+pub struct ArchivedSetup(Option<(u64, Arc<Config>, Arc<Setup>)>);
 
 impl ArchivedSetup {
-    /// Uploads the setup if that is due. `stretch` is the one that this node writes as master.
-    ///
-    /// # Errors
-    /// When the storage fails.
-    pub fn step(&mut self, node: &Node, objects: &dyn Objects, stretch: Option<StretchId>) -> Result<()> {
-        let Some(stretch) = stretch else { return Ok(()) };
+    /// What the node has now. It is made anew only after a change.
+    pub fn current(&mut self, node: &Node) -> Arc<Setup> {
         let (users, config) = (node.users.table(), node.config.snapshot().clone());
-        self.made.take_if(|(version, of, _)| *version != users.version || !Arc::ptr_eq(of, &config));
-        let (.., setup) = self.made.get_or_insert_with(|| {
+        self.0.take_if(|(version, of, _)| *version != users.version || !Arc::ptr_eq(of, &config));
+        let (.., setup) = self.0.get_or_insert_with(|| {
             let (lines, databases) = (node.config.public_lines(), node.databases.count);
             let setup = Setup { users: text_of(&users.rules), config: lines, databases };
             (users.version, config.clone(), Arc::new(setup))
         });
-        let keep_ms = (config.archive_keep > 0).then_some(config.archive_keep * 86_400_000);
-        self.keeper.step(objects, stretch, setup, config.archive_delay * 1000, keep_ms)
+        setup.clone()
     }
 }

@@ -81,8 +81,8 @@ fn keep_ms(config: &Config) -> Option<u64> {
     (!config.archive.is_empty() && config.archive_keep > 0).then_some(config.archive_keep * 86_400_000)
 }
 
-/// Begins to erase from the node's own disk what `archive-keep` does not allow there, if that is due. `last` is
-/// the thread that did it before, with its time and its setting.
+/// Begins to erase from the node's own disk what `archive-keep` does not allow there, if that is due. `last`
+/// is the thread that did it before, with its time and its setting.
 fn erase_if_due(node: &Node, config: &Config, last: &mut Option<(JoinHandle<()>, u64, u64)>) {
     let (Some(keep_ms), now_ms) = (keep_ms(config), platform::wall_clock_ms()) else { return };
     let is_due = last.as_ref().is_none_or(|(thread, at_ms, with_ms)| {
@@ -213,7 +213,6 @@ fn upload(node: &Node) {
 /// An archive that is open.
 struct Archive {
     uploader: Uploader,
-    objects: Arc<dyn Objects>,
     setup: ArchivedSetup,
     /// A check has a thread of its own: its listing may take longer than `archive-delay`.
     checking: Option<JoinHandle<Result<Findings>>>,
@@ -222,21 +221,18 @@ struct Archive {
 impl Archive {
     fn open(url: &str, key_file: &str) -> Result<Self> {
         let objects = holdfast_archive::platform::open(url, true, key_file)?;
-        let uploader = Uploader::new(objects.clone());
-        Ok(Self { uploader, objects, setup: ArchivedSetup::default(), checking: None })
+        Ok(Self { uploader: Uploader::new(objects), setup: ArchivedSetup::default(), checking: None })
     }
 
     fn step(&mut self, node: &Node, config: &Config) -> Result<bool> {
         if node.archive.is_asked.swap(false, Relaxed) {
             self.uploader.hurry();
-            self.setup.keeper.hurry();
         }
         if let Some(thread) = self.checking.take_if(|thread| thread.is_finished()) {
             let panicked = |_| Err(ArchiveError::Node("the check of the archive has panicked".into()));
             self.uploader.take(thread.join().unwrap_or_else(panicked));
         }
-        // First, so that a reader finds it with the log. The log does not wait if it fails.
-        let setup = self.setup.step(node, &*self.objects, self.uploader.progress.stretch);
+        self.uploader.setup = Some(self.setup.current(node));
         let has_more = self.uploader.step(&node.store, &|| role(node), settings(config))?;
         if let Some(check) = self.uploader.next_check(&node.store, settings(config)) {
             match threads::spawn("archive-check", move || check.run()) {
@@ -247,7 +243,7 @@ impl Archive {
                 }
             }
         }
-        setup.map(|()| has_more)
+        Ok(has_more)
     }
 }
 
@@ -343,7 +339,7 @@ fn back_up(node: &Node, client: &Arc<ToClient>) -> Result<()> {
     );
     let mut setup = ArchivedSetup::default();
     while !client.0.is_closed() {
-        setup.step(node, &**client, uploader.progress.stretch)?;
+        uploader.setup = Some(setup.current(node));
         let uploaded = uploader.progress.uploaded_objects;
         let has_more = uploader.step(&node.store, &|| role(node), settings)?;
         let (stretch, archived) = (uploader.progress.stretch, uploader.progress.archived);

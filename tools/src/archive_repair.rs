@@ -54,6 +54,7 @@ pub fn archive(arguments: &ArchiveArguments) -> Result<()> {
         .map(|error| format!("{error:#}"))
         .collect();
     ensure!(troubles.is_empty(), "the archive is not repaired\n{}", troubles.join("\n"));
+    print_line("Marks and backups were not read: holdfast restore --verify does that");
     Ok(())
 }
 
@@ -67,7 +68,7 @@ fn wait(master: &mut NodeClient) -> Result<()> {
             now.text("repaired").lines().for_each(|line| print_line(format!("{address}: {line}")));
             let since = utc(now.number("restorable_from_ms"));
             print_line(format!(
-                "{address}: all objects were read; every moment since {since} can be restored"
+                "{address}: all of its shard was read; every moment since {since} can be restored"
             ));
             return Ok(());
         }

@@ -11,7 +11,6 @@ use clap::Args;
 use holdfast_archive::contents::{self, Mark, ShardBytes};
 use holdfast_archive::names::{self, Object};
 use holdfast_archive::objects::Objects;
-use holdfast_archive::setup;
 use holdfast_ids::{ClusterId, Lsn};
 use holdfast_server::time::utc;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -141,8 +140,8 @@ fn make(
 }
 
 impl Backup {
-    /// Stores one master's objects until they reach the mark, or another master has failed. Returns its shard,
-    /// and the number of its stretch.
+    /// Stores one master's objects until they reach the mark, or another master has failed. Returns its
+    /// shard, and the number of its stretch.
     fn receive(&self, master: &mut NodeClient) -> Result<Option<(ShardBytes, u64)>> {
         master.set_answer_timeout(PATIENCE)?;
         let (mut shard, mut end) = (None, Lsn::ZERO);
@@ -162,10 +161,6 @@ impl Backup {
             else {
                 continue;
             };
-            if setup::is_name(&name) {
-                self.objects.put(&name, bytes)?;
-                continue;
-            }
             let (stretch, object) = names::parse(&name)
                 .with_context(|| format!("{} has sent an object {name:?}", master.address))?;
             self.bar.inc(bytes.len() as u64);
@@ -176,7 +171,7 @@ impl Backup {
                     (shard, end) = (Some((stretch.shard.0, stretch.number)), end.max(index.end));
                     self.imaged.fetch_add(1, SeqCst);
                 }
-                Object::Images(..) | Object::Complete => {}
+                Object::Images(..) | Object::Setup(_) | Object::Complete => {}
             }
         }
         Ok(shard)

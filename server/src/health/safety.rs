@@ -247,12 +247,14 @@ fn archive(node: &Node, nodes: &[Node]) -> Found {
     };
     let repair = format!("holdfast archive repair --node {}", node.address);
     let remedy = match own.state.as_str() {
-        "damaged" => format!("nothing, if the master mends it in a moment; else {repair}"),
+        "damaged" => format!(
+            "nothing, if the master mends it in a moment. Else give it the key if one is missing, or run {repair}"
+        ),
         "forked" => format!(
             "stop any node that runs on a copy of a directory; if this one has the right data: {repair}"
         ),
         "unshared" => {
-            "mount the same folder on all machines, or give all nodes the same S3 endpoint".to_owned()
+            "give all nodes the same mounted folder or S3 endpoint, and the same archive-key-file".to_owned()
         }
         _ if own.error.is_empty() => {
             "nothing, if it catches up; else look at the storage and the way to it".to_owned()

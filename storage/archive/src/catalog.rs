@@ -6,7 +6,7 @@ use std::sync::Arc;
 use holdfast_ids::{ClusterId, ShardId};
 
 use crate::contents::{self, Complete, Mark};
-use crate::error::Result;
+use crate::error::{ArchiveError, Result, damaged};
 use crate::names::{self, StretchId};
 use crate::objects::Objects;
 use crate::stretch::{self, Stretch};
@@ -117,7 +117,14 @@ impl Catalog {
         let mut all = BTreeMap::new();
         for object in self.objects.list(&names::complete_folder(self.cluster), "")? {
             if let Some((id, _)) = names::parse(&object.name).filter(|(id, _)| self.is_wanted(*id)) {
-                all.insert(id, contents::read(&*self.objects, &object.name)?);
+                let read = contents::read(&*self.objects, &object.name).map_err(|error| match error {
+                    ArchiveError::Damaged { object, what } => damaged(
+                        &object,
+                        format!("{what}. `holdfast archive repair` mends that. If no master is left, move this object away, and name a time with --until"),
+                    ),
+                    other => other,
+                });
+                all.insert(id, read?);
             }
         }
         Ok(all)
@@ -134,7 +141,8 @@ impl Catalog {
 
     /// Whether nodes have uploaded to it continuously. If not, it has only backups.
     pub fn is_continuous(&self) -> bool {
-        self.stretches.iter().any(|stretch| stretch.complete.is_some())
+        let has_begun = |stretch: &Stretch| stretch.complete.is_some() || !stretch.indexes.is_empty();
+        self.stretches.iter().any(|stretch| !stretch.id.is_backup && has_begun(stretch))
     }
 
     /// The stretches of this shard's history, from old to new. Backups count only if there is nothing else.

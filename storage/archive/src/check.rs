@@ -10,7 +10,7 @@ use holdfast_storage::log::EpochHistory;
 
 use crate::contents::{Complete, ImageObject, Tip, epoch_before};
 use crate::error::{Result, damaged, if_sound};
-use crate::names::{IndexName, Object, StretchId};
+use crate::names::{IndexName, Object, SetupName, StretchId};
 use crate::objects::Objects;
 use crate::prune::{Pruned, prune_listed};
 use crate::soundness::{Garbled, Item, KnownIndexes};
@@ -59,6 +59,8 @@ pub struct Findings {
     /// The shard's other stretches, and the numbers of those that are heads.
     pub(crate) others: Vec<Tip>,
     pub(crate) rivals: Vec<u64>,
+    /// The stretches that this one follows and that are gone, though their moments are promised.
+    pub(crate) missed: Vec<Tip>,
     /// Another stretch says that it follows this one, or this one has log of another master.
     pub(crate) is_succeeded: bool,
     pub(crate) has_foreign_log: bool,
@@ -69,6 +71,9 @@ pub struct Findings {
     pub(crate) holes: Vec<(Lsn, Lsn)>,
     /// The images of the newest index that are missing.
     pub(crate) lost_images: Vec<ImageObject>,
+    /// The newest setup that is there, and whether the one is missing that the master has written last.
+    pub(crate) setup: Option<SetupName>,
+    pub(crate) lacks_setup: bool,
     /// Why the newest index does not give the newest moment.
     pub(crate) damage: Option<String>,
     pub(crate) restorable_from_ms: Option<u64>,
@@ -103,6 +108,16 @@ impl Check {
             tracing::warn!(%error, "old objects could not be deleted from the archive; this is tried again in an hour");
         }
         self.complete.given_up_ms = self.complete.given_up_ms.max(found.pruned.horizon_ms);
+        for tip in self
+            .complete
+            .succeeds
+            .iter()
+            .filter(|tip| found.others.iter().all(|own| own.number != tip.number))
+        {
+            let lost_ms = self.complete.lost_with(self.own, tip, self.now_ms);
+            found.lost_until_ms = found.lost_until_ms.max(lost_ms);
+            found.missed.extend(lost_ms.map(|_| *tip));
+        }
         let at = stretches.partition_point(|stretch| stretch.id < self.own);
         found.has_foreign_log = self.keep_own_log(&mut stretches[at]);
         let rejected: Vec<StretchId> = stretches[at + 1..].iter().map(|newer| newer.id).collect();
@@ -129,8 +144,11 @@ impl Check {
         let has_newer = stretch.logs.last().is_some_and(|name| name.epoch > newest);
         let is_later = |object: &Object| match *object {
             Object::Log(name) => name.first >= self.archived || name.epoch < own_epoch(Lsn(name.first.0 + 1)),
-            Object::Index(name) => name > self.index.0,
-            Object::Images(..) | Object::Complete => false,
+            // A master goes on from an older index if the newest one is garbled.
+            Object::Index(name) => {
+                name > self.index.0 && !self.complete.garbled.contains(&self.own.name(*object))
+            }
+            Object::Images(..) | Object::Setup(_) | Object::Complete => false,
         };
         let later: Vec<Object> = stretch.objects().filter(is_later).collect();
         stretch.forget(later);
@@ -179,6 +197,7 @@ impl Check {
             }
             let older = stretch.indexes.iter().filter(|name| (stretch.id, *name) != (self.own, newest));
             kinds[2].extend(older.map(|name| (stretch.id, Item::Index(*name))));
+            kinds[2].extend(stretch.setups.iter().map(|name| (stretch.id, Item::Setup(*name))));
         }
         let kinds: Vec<Vec<_>> = kinds.into_iter().filter(|items| !items.is_empty()).collect();
         let (memory, mut read, mut garbled) = (&mut self.memory, BTreeSet::new(), Garbled::new());
@@ -219,6 +238,7 @@ impl Check {
             found.holes.extend((at < first).then_some((at, first)));
             at = at.max(end);
         }
+        (found.setup, found.lacks_setup) = (stretch.setups.last().copied(), stretch.lacks_newest_setup());
         found.lost_images = images.iter().copied().filter(|object| !stretch.has_images(object)).collect();
         let lost = match stretch.all_indexes.contains(name) {
             true => found.lost_images.first().map(|object| object.name(&self.own)),

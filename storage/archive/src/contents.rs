@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Result, damaged};
-use crate::names::{LogName, Object, PASSES_PER_MS, StretchId};
+use crate::names::{LogName, Object, PASSES_PER_MS, SetupName, StretchId};
 use crate::objects::Objects;
 
 const VERSION: u8 = 1;
@@ -121,6 +121,8 @@ pub struct Complete {
     pub given_up_ms: u64,
     /// The names of the shard's objects that were found garbled. They count as missing.
     pub garbled: BTreeSet<String>,
+    /// Its newest setup, so that a reader notices when that is missing.
+    pub setup: Option<SetupName>,
 }
 
 /// A writer's claim to a stretch. A writer that finds a greater one than its own stops writing there.
@@ -143,6 +145,8 @@ pub struct Tip {
     pub lsn: u64,
     /// The turn of its claim.
     pub turn: u64,
+    /// Its last moment, ms since 1970; 0 if it had none. So a stretch that is deleted as a whole is missed.
+    pub last_ms: u64,
 }
 
 /// One moment, exactly over all shards.
@@ -327,12 +331,13 @@ mod tests {
             at_ms: 3,
             shards: vec![([4; 20], None), ([5; 20], Some(6))],
             claim: Claim { epoch: 7, turn: 8, writer: 9 },
-            succeeds: vec![Tip { number: 10, lsn: 11, turn: 12 }],
+            succeeds: vec![Tip { number: 10, lsn: 11, turn: 12, last_ms: 17 }],
             displaced_ms: Some(13),
             first_ms: Some(14),
             keep_ms: Some(15),
             given_up_ms: 16,
             garbled: ["g".to_owned()].into(),
+            setup: Some(SetupName { number: 18, at_ms: 19 }),
         };
         let backup = Backup { stretches: vec![([2; 20], 5)], keep_until_ms: Some(6) };
         let mark = Mark { at_ms: 1, shards: vec![([2; 20], 3, 4)], backup: Some(backup) };

@@ -212,6 +212,10 @@ impl Objects for Encryption {
     fn delete(&self, name: &str) -> Result<()> {
         self.stored.delete(name)
     }
+
+    fn delete_unfinished(&self, folder: &str, before_ms: u64) -> Result<()> {
+        self.stored.delete_unfinished(folder, before_ms)
+    }
 }
 
 #[cfg(test)]

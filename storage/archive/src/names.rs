@@ -7,6 +7,7 @@
 //! <cluster>/<shard>/<stretch>/log/<epoch>-<first>-<end>-<ms>.lz4  records of one epoch; ms: the latest of their times
 //! <cluster>/<shard>/<stretch>/images/<from>-<pass>-<number>.img   slot images, made for an index
 //! <cluster>/<shard>/<stretch>/index/<end>-<from>-<epoch>-<ms>     where each slot's image is
+//! <cluster>/<shard>/<stretch>/setup/<number>-<ms>                 users and configuration; numbers have no gaps
 //!
 //! cluster  the cluster's id; of a node without a cluster, the id of its shard
 //! stretch  when it began, ms since 1970, or one more than the stretch before; of a backup with `backup-` before it
@@ -16,6 +17,7 @@
 //! ```
 
 use holdfast_ids::{ClusterId, Epoch, Lsn, ShardId};
+use serde::{Deserialize, Serialize};
 
 /// Names a stretch of a shard's log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
@@ -61,6 +63,15 @@ pub struct IndexName {
     pub at_ms: u64,
 }
 
+/// The name of a setup.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct SetupName {
+    /// Counts the setups of its stretch, from 0.
+    pub number: u64,
+    /// When its master wrote it, ms since 1970.
+    pub at_ms: u64,
+}
+
 /// What an object of a stretch is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Object {
@@ -70,6 +81,8 @@ pub enum Object {
     Index(IndexName),
     /// Images: `from` of the index for which they were made, the number of that pass, and a counter.
     Images(Lsn, u64, u64),
+    /// The users and the configuration.
+    Setup(SetupName),
     /// How far the stretch is complete.
     Complete,
 }
@@ -98,6 +111,7 @@ impl StretchId {
             Object::Images(from, pass, number) => {
                 format!("{folder}/images/{:020}-{pass:020}-{number:06}.img", from.0)
             }
+            Object::Setup(SetupName { number, at_ms }) => format!("{folder}/setup/{number:010}-{at_ms:013}"),
             Object::Complete => {
                 format!("{}/{}-{:013}", complete_folder(self.cluster), self.shard, self.number)
             }
@@ -129,6 +143,10 @@ pub fn parse(name: &str) -> Option<(StretchId, Object)> {
         [cluster, shard, number, "images", rest] => {
             let [from, pass, counter] = numbers(rest.strip_suffix(".img")?)?;
             (cluster, (shard, number), Object::Images(Lsn(from), pass, counter))
+        }
+        [cluster, shard, number, "setup", rest] => {
+            let [counter, at_ms] = numbers(rest)?;
+            (cluster, (shard, number), Object::Setup(SetupName { number: counter, at_ms }))
         }
         _ => return None,
     };
@@ -171,6 +189,7 @@ mod tests {
             Object::Index(IndexName { end: Lsn(9), from: Lsn(8), epoch: Epoch(4), at_ms: 7 }),
             Object::Images(Lsn(8), 10, 11),
             Object::Complete,
+            Object::Setup(SetupName { number: 12, at_ms: 7 }),
         ];
         crate::samples::check(
             "archive-names",

@@ -36,6 +36,12 @@ pub trait Objects: Send + Sync {
     /// Deletes an object, if it exists.
     fn delete(&self, name: &str) -> Result<()>;
 
+    /// Deletes what uploads have left below a folder that were cut off before this time, ms since 1970. No
+    /// listing shows that, but it has data.
+    fn delete_unfinished(&self, _folder: &str, _before_ms: u64) -> Result<()> {
+        Ok(())
+    }
+
     /// As [`Self::get`], for an object that must exist.
     fn read(&self, name: &str, part: Option<Range<u64>>) -> Result<Bytes> {
         self.get(name, part)?.ok_or_else(|| damaged(name, "it is missing"))

@@ -137,7 +137,7 @@ fn stretch_at(catalog: &Catalog, shard: ShardId, at_ms: Option<u64>) -> Result<O
         Some(at_ms) => Ok((has_index(head, at_ms) && at_ms <= head.last_ms()).then_some(head)),
         None if head.complete.is_none() => Err(PlanError::Archive(damaged(
             &head.id.name(Object::Complete),
-            "it is missing, so the end of the log is not known. Name a time with --until",
+            "it is missing, so the end of the log is not known. Name a time with --until; `holdfast wal ls URL` shows the last one",
         ))),
         // An older stretch would lack writes that the archive knows of.
         None => Ok((!head.indexes.is_empty()).then_some(head)),
@@ -151,15 +151,15 @@ fn only(heads: Vec<&Stretch>) -> Result<Option<&Stretch>, PlanError> {
     }
 }
 
-/// Where the first group of records in this piece begins that is later than this time.
-fn first_later(catalog: &Catalog, stretch: &Stretch, piece: Piece, at_ms: u64) -> Result<Option<Lsn>> {
+/// Where the first group of records in this piece begins that is later than this time, and its time.
+fn first_later(catalog: &Catalog, stretch: &Stretch, piece: Piece, at_ms: u64) -> Result<Option<(Lsn, u64)>> {
     // An object's latest record may be in a part that does not count.
     if piece.name.newest_ms > at_ms {
         let mut records = Records::new(&catalog.objects, stretch.id, &[piece]);
         // All records of a group have the same time.
         while let Some(record) = records.take()? {
             if record.header.wall_clock_ms > at_ms {
-                return Ok(Some(record.lsn));
+                return Ok(Some((record.lsn, record.header.wall_clock_ms)));
             }
         }
     }
@@ -172,21 +172,24 @@ fn place_of_time(catalog: &Catalog, stretch: &Stretch, at_ms: u64) -> Result<Lsn
     let pieces = stretch.pieces.iter().filter(|piece| piece.end > from);
     // The places where the log gets later than the time, and whether it is later now.
     let (mut places, mut is_later, mut before_ms, mut is_near) = (Vec::new(), false, 0, false);
+    // The time of the record at the last place. If the clock goes back behind it, no one knows when it was.
+    let mut place_ms = 0;
     for piece in pieces.map(|piece| Piece { first: piece.first.max(from), ..*piece }) {
         let newest_ms = piece.name.newest_ms;
         // Where a clock goes back, a piece ends. The next one may get later again before its own end.
         if is_later && (std::mem::take(&mut is_near) || newest_ms < before_ms) {
             let mut records = Records::new(&catalog.objects, stretch.id, &[piece]);
             let first_ms = records.take()?.map_or(newest_ms, |record| record.header.wall_clock_ms);
-            is_later = first_ms > at_ms || first_ms.saturating_add(DISORDER_MS_MAX) >= before_ms;
+            let is_not_before = |ms: u64| first_ms.saturating_add(DISORDER_MS_MAX) >= ms;
+            is_later = is_not_before(before_ms) || first_ms > at_ms && is_not_before(place_ms);
         }
-        if !is_later && let Some(place) = first_later(catalog, stretch, piece, at_ms)? {
-            (is_later, is_near) = (true, true);
+        if !is_later && let Some((place, record_ms)) = first_later(catalog, stretch, piece, at_ms)? {
+            (is_later, is_near, place_ms) = (true, true, record_ms);
             places.push(place);
         }
         before_ms = newest_ms;
     }
-    places.extend((!is_later).then(|| stretch.end()));
+    places.extend((!is_later || stretch.was_ahead(place_ms)).then(|| stretch.end()));
     let place = match (places[0], places[places.len() - 1], catalog.occurrence) {
         (first, last, None) if first != last => {
             return Err(PlanError::TimeCameTwice(stretch.id.shard, first, last));

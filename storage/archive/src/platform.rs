@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::io::Read as _;
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
@@ -58,6 +59,8 @@ impl<'u> Location<'u> {
 
 struct Storage {
     store: Box<dyn ObjectStore>,
+    /// Its path, if it is a folder.
+    root: Option<PathBuf>,
     runtime: Option<tokio::runtime::Runtime>,
 }
 
@@ -103,6 +106,7 @@ pub fn open(url: &str, creates: bool, key_file: &str) -> Result<Arc<dyn Objects>
 /// # Errors
 /// When the URL is not valid, the folder cannot be used, or an `AWS_…` variable is wrong.
 pub fn open_as_stored(url: &str, creates: bool) -> Result<Arc<dyn Objects>> {
+    let mut root = None;
     let store: Box<dyn ObjectStore> = match Location::parse(url)
         .map_err(|why| ArchiveError::Storage(why.into()))?
     {
@@ -116,6 +120,7 @@ pub fn open_as_stored(url: &str, creates: bool) -> Result<Arc<dyn Objects>> {
             is_readable
                 .map_err(|error| ArchiveError::Storage(format!("cannot use the folder {path}: {error}")))?;
             let folder = LocalFileSystem::new_with_prefix(path).map_err(|error| failed("open", &error))?;
+            root = Some(path.into());
             Box::new(folder.with_fsync(true))
         }
         Location::Bucket(bucket, path) => {
@@ -163,7 +168,7 @@ pub fn open_as_stored(url: &str, creates: bool) -> Result<Arc<dyn Objects>> {
     };
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().thread_name("archive-io").build();
-    Ok(Arc::new(Storage { store, runtime: Some(runtime.map_err(|error| failed("open", &error))?) }))
+    Ok(Arc::new(Storage { store, root, runtime: Some(runtime.map_err(|error| failed("open", &error))?) }))
 }
 
 /// An error with its first cause, which says most, in one line.
@@ -245,6 +250,33 @@ impl Objects for Storage {
     fn delete(&self, name: &str) -> Result<()> {
         self.wait("delete in", 0, self.store.delete(&name.into())).map(drop)
     }
+
+    fn delete_unfinished(&self, folder: &str, before_ms: u64) -> Result<()> {
+        let before = SystemTime::UNIX_EPOCH + Duration::from_millis(before_ms);
+        let deleted = self.root.iter().try_for_each(|root| delete_staged(&root.join(folder), before));
+        deleted.map_err(|error| failed("delete in", &error))
+    }
+}
+
+/// The library writes a file as `name#1`, and then renames it.
+fn delete_staged(path: &std::path::Path, before: SystemTime) -> std::io::Result<()> {
+    let is_staged =
+        |name: &str| name.rsplit_once('#').is_some_and(|(_, number)| number.parse::<u64>().is_ok());
+    let deleted = std::fs::read_dir(path).and_then(|entries| {
+        for entry in entries {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() {
+                delete_staged(&entry.path(), before)?;
+            } else if entry.file_name().to_str().is_some_and(is_staged)
+                && entry.metadata()?.modified()? < before
+            {
+                std::fs::remove_file(entry.path())?;
+            }
+        }
+        Ok(())
+    });
+    // An upload has ended meanwhile. The next pass sees the rest.
+    deleted.or_else(|error| if error.kind() == std::io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 /// Does not wait for a request that hangs, as on a network file system whose server is gone.

@@ -57,7 +57,7 @@ pub(crate) fn prune_listed(
         listed.iter().find(|object| object.name == own_name).and_then(|object| object.written_ms);
     let now_ms = now_ms.min(written_ms.unwrap_or(now_ms));
     pruned.horizon_ms = now_ms.saturating_sub(keep_ms);
-    prune_shard(objects, Some(own), stretches, pruned)?;
+    prune_shard(objects, Some(own), stretches, now_ms, pruned)?;
     let is_listed = |shard: ShardId| listed.iter().any(|object| object.name.contains(&shard.to_string()));
     for &(shard, since_ms) in &complete.shards {
         let (shard, Some(since_ms)) = (ShardId(shard), since_ms) else { continue };
@@ -65,7 +65,7 @@ pub(crate) fn prune_listed(
             let mut stretches = ShardListing::read(objects, own.cluster, shard)?.stretches;
             // Until then a master that has seen its slots go may still be uploading.
             let last = stretches.last().map(|last| last.id).filter(|_| since_ms >= pruned.horizon_ms);
-            prune_shard(objects, last, &mut stretches, pruned)?;
+            prune_shard(objects, last, &mut stretches, now_ms, pruned)?;
         }
     }
     prune_marks(objects, own.cluster, now_ms, pruned)
@@ -76,6 +76,7 @@ fn prune_shard(
     objects: &dyn Objects,
     living: Option<StretchId>,
     stretches: &mut Vec<Stretch>,
+    now_ms: u64,
     pruned: &mut Pruned,
 ) -> Result<()> {
     let (horizon_ms, mut over) = (pruned.horizon_ms, Vec::new());
@@ -85,7 +86,7 @@ fn prune_shard(
             over.push(stretch.id);
             stretch.objects().chain([Object::Complete]).collect()
         } else {
-            older_objects(objects, stretch, horizon_ms.saturating_sub(CLOCKS_DIFFER_MS_MAX))?
+            older_objects(objects, stretch, horizon_ms.saturating_sub(CLOCKS_DIFFER_MS_MAX), now_ms)?
         };
         stretch.forget(unneeded.iter().copied());
         for object in unneeded {
@@ -93,8 +94,9 @@ fn prune_shard(
             pruned.deleted += 1;
         }
     }
+    let folder = stretches.first().map(|first| format!("{}/{}", first.id.cluster, first.id.shard));
     stretches.retain(|stretch| !over.contains(&stretch.id));
-    Ok(())
+    folder.map_or(Ok(()), |folder| objects.delete_unfinished(&folder, horizon_ms))
 }
 
 fn prune_marks(objects: &dyn Objects, cluster: ClusterId, now_ms: u64, pruned: &mut Pruned) -> Result<()> {
@@ -125,12 +127,24 @@ fn prune_marks(objects: &dyn Objects, cluster: ClusterId, now_ms: u64, pruned: &
     Ok(())
 }
 
+/// Which of these times is the last one before they pass `horizon_ms`. One from a clock that was far ahead
+/// does not count, or nothing would be deleted until that time has come.
+fn last_before(times: impl Iterator<Item = u64>, horizon_ms: u64, now_ms: u64) -> Option<usize> {
+    let past = times.enumerate().filter(|(_, at_ms)| *at_ms <= now_ms.saturating_add(CLOCKS_DIFFER_MS_MAX));
+    past.take_while(|(_, at_ms)| *at_ms <= horizon_ms).last().map(|(at, _)| at)
+}
+
 /// The objects that only moments before `horizon_ms` need.
-fn older_objects(objects: &dyn Objects, stretch: &Stretch, horizon_ms: u64) -> Result<Vec<Object>> {
-    let older = stretch.indexes.iter().take_while(|index| index.at_ms <= horizon_ms).count();
-    let Some(kept) = older.checked_sub(1).map(|first| &stretch.indexes[first..]) else {
-        return Ok(Vec::new());
-    };
+fn older_objects(
+    objects: &dyn Objects,
+    stretch: &Stretch,
+    horizon_ms: u64,
+    now_ms: u64,
+) -> Result<Vec<Object>> {
+    let first = last_before(stretch.indexes.iter().map(|index| index.at_ms), horizon_ms, now_ms);
+    let Some(kept) = first.map(|first| &stretch.indexes[first..]) else { return Ok(Vec::new()) };
+    let setup = last_before(stretch.setups.iter().map(|setup| setup.at_ms), kept[0].at_ms, now_ms);
+    let setup = setup.and_then(|at| stretch.setups.iter().nth(at));
     let from = kept.iter().map(|index| index.from).min().unwrap_or(kept[0].from);
     let (mut named, mut read, mut began_ms) = (BTreeSet::new(), 0, None);
     for &name in kept.iter().filter(|_| !sabotage::is_on(Switch::NeededImagesDeleted)) {
@@ -154,6 +168,7 @@ fn older_objects(objects: &dyn Objects, stretch: &Stretch, horizon_ms: u64) -> R
                 && !named.contains(&(made_from.0, pass, number))
         }
         Object::Log(name) => name.end <= from,
+        Object::Setup(name) => Some(&name) < setup,
         Object::Complete => false,
     };
     Ok(stretch.objects().filter(is_unneeded).collect())

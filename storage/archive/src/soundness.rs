@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use holdfast_ids::Lsn;
 
-use crate::contents::{Complete, ImageObject, Index, LogPiece, Row};
+use crate::contents::{self, Complete, ImageObject, Index, LogPiece, Row, Tip};
 use crate::error::{ArchiveError, Result, damaged, if_sound};
-use crate::names::{IndexName, LogName, Object, StretchId};
+use crate::names::{IndexName, LogName, Object, SetupName, StretchId};
 use crate::objects::Objects;
 use crate::platform::ReadAhead;
+use crate::setup::Setup;
 use crate::stretch::Stretch;
 
 /// Objects that are not as they were written, by their names, each with what is wrong.
@@ -24,6 +25,7 @@ pub(crate) enum Item {
     Overlap(LogName, LogName),
     Index(IndexName),
     Images(ImageObject),
+    Setup(SetupName),
 }
 
 impl Item {
@@ -33,6 +35,7 @@ impl Item {
             Self::Log(name) | Self::Overlap(_, name) => name.end.since(name.first),
             Self::Index(_) => 300 << 10,
             Self::Images(object) => object.bytes,
+            Self::Setup(_) => 4 << 10,
         }
     }
 
@@ -49,6 +52,9 @@ impl Item {
                 with(id.name(Object::Index(index)), &|name, bytes| Index::decode(name, bytes).map(drop))
             }
             Self::Images(object) => with(object.name(&id), &|name, bytes| object.check(name, bytes)),
+            Self::Setup(setup) => with(id.name(Object::Setup(setup)), &|name, bytes| {
+                contents::decode::<Setup>(name, bytes).map(drop)
+            }),
             Self::Overlap(one, other) => {
                 let wrong = |log| (id.name(Object::Log(log)), TWO_LOGS.to_owned());
                 let is_same = if_sound(is_same_log(objects, id, one, other))?.unwrap_or(true);
@@ -71,6 +77,22 @@ fn is_same_log(objects: &dyn Objects, id: StretchId, one: LogName, other: LogNam
 
 /// The objects of the indexes that were found whole, so that the next check need not read these indexes.
 pub(crate) type KnownIndexes = BTreeMap<StretchId, (IndexName, Vec<ImageObject>)>;
+
+impl Complete {
+    /// The first moment that its writer promises at `now_ms`.
+    fn promised_ms(&self, now_ms: u64) -> u64 {
+        let kept_ms = self.keep_ms.map_or(0, |keep_ms| now_ms.max(self.at_ms).saturating_sub(keep_ms));
+        kept_ms.max(self.given_up_ms)
+    }
+
+    /// Up to which time promised moments are lost if the stretch with this tip is gone. `own` is the stretch
+    /// that this describes; a newer one was a timeline that was not chosen. Without `archive-keep` old
+    /// stretches are a bucket rule's to delete.
+    pub(crate) fn lost_with(&self, own: StretchId, tip: &Tip, now_ms: u64) -> Option<u64> {
+        (self.keep_ms.is_some() && tip.number < own.number && tip.last_ms > self.promised_ms(now_ms))
+            .then_some(tip.last_ms.saturating_add(1))
+    }
+}
 
 impl Stretch {
     /// The pairs of pieces that must agree. An upload that was repeated leaves one, and so do two writers.
@@ -191,7 +213,10 @@ impl Stretch {
         let first =
             run.filter(|run| run[run.len() - 1].end == self.end()).map_or(self.end(), |run| run[0].first);
         let candidates = self.indexes.iter().filter(|index| index.from >= first && self.check_end().is_ok());
-        self.first_whole(objects, candidates, known)
+        let since_ms = self.first_whole(objects, candidates, known)?.filter(|_| !self.lacks_newest_setup());
+        let setups = Vec::from_iter(&self.setups);
+        let run = setups.chunk_by(|one, next| next.follows(one)).next_back().unwrap_or_default();
+        Ok(since_ms.map(|since_ms| since_ms.max(run.first().map_or(0, |first| first.covers_from_ms()))))
     }
 
     fn first_whole<'i>(
@@ -213,6 +238,12 @@ impl Stretch {
         Ok(None)
     }
 
+    /// Whether the setup is missing that its master has named last.
+    pub(crate) fn lacks_newest_setup(&self) -> bool {
+        let said = self.complete.as_ref().and_then(|complete| complete.setup);
+        said.is_some_and(|said| !self.setups.contains(&said))
+    }
+
     /// Up to which time moments are lost that `newest`, the last word of the shard's master, promises at
     /// `now_ms`. `since_ms` is what [`Self::whole_since_ms`] has returned.
     pub(crate) fn lost_until_ms(
@@ -222,11 +253,9 @@ impl Stretch {
         newest: &Complete,
         now_ms: u64,
     ) -> Result<Option<u64>> {
-        let had_ms = self.complete.as_ref().and_then(|complete| complete.first_ms).or(self.first_ms());
-        let Some(had_ms) = had_ms else { return Ok(None) };
-        let kept_ms = newest.keep_ms.map_or(0, |keep_ms| now_ms.max(newest.at_ms).saturating_sub(keep_ms));
+        let Some(had_ms) = self.had_ms() else { return Ok(None) };
         let until_ms = since_ms.unwrap_or(self.last_ms().max(had_ms).saturating_add(1));
-        if until_ms <= had_ms.max(kept_ms).max(newest.given_up_ms) {
+        if until_ms <= had_ms.max(newest.promised_ms(now_ms)) {
             return Ok(None);
         }
         if newest.keep_ms.is_none() {
@@ -234,7 +263,8 @@ impl Stretch {
             let has_log = |index: &&IndexName| index.from >= self.first();
             let oldest_ms =
                 self.first_whole(objects, self.indexes.iter().filter(has_log), &mut KnownIndexes::new())?;
-            return Ok(oldest_ms.filter(|oldest_ms| *oldest_ms < until_ms).map(|_| until_ms));
+            let setup_ms = self.setups.first().map_or(0, SetupName::covers_from_ms);
+            return Ok(oldest_ms.filter(|oldest_ms| setup_ms.max(*oldest_ms) < until_ms).map(|_| until_ms));
         }
         Ok(Some(until_ms))
     }
@@ -247,6 +277,7 @@ impl Stretch {
     ) -> Result<Garbled> {
         let mut items: BTreeSet<Item> = self.pieces.iter().map(|piece| Item::Log(piece.name)).collect();
         items.extend(self.overlaps().into_iter().map(|(one, other)| Item::Overlap(one, other)));
+        items.extend(self.setups.iter().copied().map(Item::Setup));
         for &name in &self.indexes {
             match if_sound(self.read_index(&**objects, name))? {
                 Some(index) => {

@@ -12,7 +12,7 @@ use holdfast_storage::platform::sabotage::{self, Switch};
 
 use crate::contents::{self, Complete, ImageObject, Index};
 use crate::error::{ArchiveError, Result, damaged, if_sound};
-use crate::names::{self, IndexName, LogName, Object, StretchId};
+use crate::names::{self, IndexName, LogName, Object, SetupName, StretchId};
 use crate::objects::{Listed, Objects};
 
 /// Clocks are assumed to differ by less than this. An index that is this much older than the moment is
@@ -53,6 +53,7 @@ pub struct Stretch {
     pub(crate) logs: BTreeSet<LogName>,
     pub(crate) all_indexes: BTreeSet<IndexName>,
     pub(crate) images: BTreeMap<(u64, u64, u64), u64>,
+    pub(crate) setups: BTreeSet<SetupName>,
 }
 
 /// The stretches in a listing, ascending.
@@ -124,7 +125,8 @@ impl Stretch {
     pub(crate) fn objects(&self) -> impl Iterator<Item = Object> {
         let indexes = self.all_indexes.iter().map(|name| Object::Index(*name));
         let images = self.images.keys().map(|&(from, pass, number)| Object::Images(Lsn(from), pass, number));
-        indexes.chain(images).chain(self.logs.iter().map(|name| Object::Log(*name)))
+        let logs = self.logs.iter().map(|name| Object::Log(*name));
+        indexes.chain(images).chain(logs).chain(self.setups.iter().map(|name| Object::Setup(*name)))
     }
 
     /// Takes these objects as missing.
@@ -135,6 +137,7 @@ impl Stretch {
                 Object::Log(name) => self.logs.remove(&name),
                 Object::Index(name) => self.all_indexes.remove(&name),
                 Object::Images(from, pass, number) => self.images.remove(&(from.0, pass, number)).is_some(),
+                Object::Setup(name) => self.setups.remove(&name),
                 Object::Complete => false,
             };
         }
@@ -156,6 +159,7 @@ impl Stretch {
             Object::Log(name) => drop(self.logs.insert(name)),
             Object::Index(name) => drop(self.all_indexes.insert(name)),
             Object::Images(from, pass, number) => drop(self.images.insert((from.0, pass, number), bytes)),
+            Object::Setup(name) => drop(self.setups.insert(name)),
             Object::Complete => {}
         }
     }
@@ -238,6 +242,11 @@ impl Stretch {
         self.indexes.first().map(|index| index.at_ms)
     }
 
+    /// The first moment that it has ever had, ms since 1970.
+    pub(crate) fn had_ms(&self) -> Option<u64> {
+        self.complete.as_ref().and_then(|complete| complete.first_ms).or(self.first_ms())
+    }
+
     /// The first and the last moment of each part that it can restore, ms since 1970. There is one, unless
     /// pieces are missing.
     pub fn spans(&self) -> Vec<(u64, u64)> {
@@ -273,12 +282,17 @@ impl Stretch {
         let of_log = self.pieces.last().map(|piece| piece.name.newest_ms.saturating_sub(1));
         let said = self.complete.as_ref().map(|complete| complete.at_ms);
         // The last record may be from a clock that was ahead, and has been corrected since.
-        let is_corrected = self.complete.as_ref().is_some_and(|complete| {
+        let is_right = |ms: &u64| !self.was_ahead(*ms);
+        of_log.filter(is_right).max(said).max(self.first_ms()).unwrap_or_default()
+    }
+
+    /// Whether the master has told a much earlier time than this one after it had written all the log.
+    pub(crate) fn was_ahead(&self, record_ms: u64) -> bool {
+        self.complete.as_ref().is_some_and(|complete| {
             Lsn(complete.lsn) >= self.end()
                 && complete.at_ms > 0
-                && of_log > Some(complete.at_ms.saturating_add(CLOCKS_DIFFER_MS_MAX))
-        });
-        of_log.filter(|_| !is_corrected).max(said).max(self.first_ms()).unwrap_or_default()
+                && record_ms > complete.at_ms.saturating_add(CLOCKS_DIFFER_MS_MAX)
+        })
     }
 
     /// The log from `from` to `end`.

@@ -1,8 +1,9 @@
 //! Which stretches of a shard follow each other, and which have forked. No clock decides that.
 //!
 //! A master that begins a stretch notes the tips of those that its log follows. Such a stretch is *succeeded*
-//! as long as it stays at that tip: it is no longer when it gets more log, or a new claim. A stretch that none
-//! succeeds is a *head*. A shard with two heads has forked, and only the operator knows which one is meant.
+//! as long as it stays at that tip: it is no longer when it gets more log, or a new claim. A stretch that
+//! none succeeds is a *head*. A shard with two heads has forked, and only the operator knows which one is
+//! meant.
 
 use crate::contents::Tip;
 use crate::stretch::Stretch;
@@ -11,7 +12,8 @@ impl Stretch {
     /// How far it has come.
     pub(crate) fn tip(&self) -> Tip {
         let (lsn, turn) = self.complete.as_ref().map_or((0, 0), |said| (said.lsn, said.claim.turn));
-        Tip { number: self.id.number, lsn: lsn.max(self.end().0), turn }
+        let last_ms = self.had_ms().map_or(0, |_| self.last_ms());
+        Tip { number: self.id.number, lsn: lsn.max(self.end().0), turn, last_ms }
     }
 
     /// Whether it follows all that `other` has.

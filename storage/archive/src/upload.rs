@@ -9,10 +9,11 @@ mod step;
 mod resume;
 /// Uploads the images for one index.
 mod images;
+/// Keeps the users and the configuration.
+mod setup;
 /// When the archive is checked, and what is done about the findings.
 mod mend;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use holdfast_ids::{Lsn, ShardId};
@@ -24,11 +25,12 @@ use crate::contents::{self, Complete, epoch_before};
 use crate::error::Result;
 use crate::names;
 use crate::objects::Objects;
+use crate::setup::Setup;
 use crate::stretch::ShardListing;
 use images::Pass;
 use mend::Checks;
 pub use mend::Verdict;
-use step::{Leading, Step};
+use step::{Leading, Step, known_shards};
 pub use step::{Progress, Role, Settings};
 
 /// How often a master says how far the archive is complete, and a replica asks for it.
@@ -49,6 +51,8 @@ pub struct Uploader {
     /// When a replica last saw its master's `complete` change, monotonic clock, ms.
     followed_ms: u64,
     checks: Checks,
+    /// The node's users and its configuration. The next steps upload them if they are other ones than before.
+    pub setup: Option<Arc<Setup>>,
     /// How far the archive is.
     pub progress: Progress,
 }
@@ -65,6 +69,7 @@ impl Uploader {
             next_complete_ms: 0,
             followed_ms: 0,
             checks: Checks::default(),
+            setup: None,
             progress: Progress::default(),
         }
     }
@@ -72,8 +77,9 @@ impl Uploader {
     /// The next steps upload all that is committed by then, look whether the newest moment is whole, and tell
     /// readers of the archive so.
     pub fn hurry(&mut self) {
-        (self.next_complete_ms, self.checks.next_look_ms) = (0, 0);
-        self.leading.iter_mut().for_each(|leading| leading.next_round_ms = 0);
+        self.next_complete_ms = 0;
+        self.checks.hurry();
+        self.leading.iter_mut().for_each(|leading| (leading.next_round_ms, leading.next_setup_ms) = (0, 0));
     }
 
     /// The next check reads all objects. What can be mended is mended, the loss of the rest is accepted, and
@@ -141,6 +147,7 @@ impl Uploader {
             if let Some(leading) = &mut self.leading {
                 (self.left, self.pass, self.next_complete_ms) = (None, None, 0);
                 self.checks.reset();
+                step.upload_setup(leading, self.setup.as_ref())?;
                 self.checks.look_if_due(&step, leading, &role)?;
             }
             return Ok(self.leading.is_some());
@@ -162,6 +169,7 @@ impl Uploader {
             leading.has_news = true;
         }
         self.checks.look_if_due(&step, leading, &role)?;
+        step.upload_setup(leading, self.setup.as_ref())?;
         let is_due = clock::monotonic_ms() >= self.next_complete_ms || leading.has_news;
         if is_due && leading.round.is_none() && leading.next_round_ms > 0 && !settings.is_backup {
             step.publish(leading, shards)?;
@@ -194,14 +202,6 @@ impl Uploader {
         self.next_complete_ms = now_ms + self.checks.note_absent(absent, is_absent, COMPLETE_PERIOD_MS);
         Ok(())
     }
-}
-
-/// The shards of `before` and those that have slots now, each with the time since which it has had none.
-fn known_shards(before: &Complete, role: &Role) -> Vec<(contents::ShardBytes, Option<u64>)> {
-    let gone = before.shards.iter().filter(|(shard, _)| !role.shards.contains(&ShardId(*shard)));
-    let gone = gone.map(|&(shard, since_ms)| (shard, since_ms.or_else(|| Some(clock::wall_clock_ms()))));
-    let all: BTreeSet<_> = gone.chain(role.shards.iter().map(|shard| (shard.0, None))).collect();
-    all.into_iter().collect()
 }
 
 impl Step<'_> {

@@ -5,6 +5,7 @@ use holdfast_ids::ShardId;
 
 use crate::catalog::Catalog;
 use crate::error::{ArchiveError, Result};
+use crate::names::StretchId;
 use crate::plan::{Moment, PlanError, plan};
 use crate::soundness::{Garbled, KnownIndexes};
 
@@ -40,6 +41,15 @@ pub fn verify(catalog: &Catalog, now_ms: u64, advance: &mut dyn FnMut(u64)) -> R
         let heads = catalog.heads(shard);
         let newest = heads.last().and_then(|head| head.complete.clone()).unwrap_or_default();
         verified.lost.extend(sound.lost_until_ms(objects, since_ms, &newest, now_ms)?.map(|ms| (shard, ms)));
+        if heads.last().is_some_and(|head| head.id == stretch.id) {
+            let is_there =
+                |number| catalog.stretches.iter().any(|own| own.id == StretchId { number, ..stretch.id });
+            let gone = newest.succeeds.iter().filter(|tip| {
+                !is_there(tip.number) && !catalog.is_left_out(&format!("{shard}/{:013}", tip.number))
+            });
+            let lost_ms = gone.filter_map(|tip| newest.lost_with(stretch.id, tip, now_ms)).max();
+            verified.lost.extend(lost_ms.map(|ms| (shard, ms)));
+        }
         let kept_ms =
             newest.keep_ms.map_or(since_ms.unwrap_or_default(), |keep_ms| now_ms.saturating_sub(keep_ms));
         promised_ms = promised_ms.max(kept_ms).max(newest.given_up_ms);

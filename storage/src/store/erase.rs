@@ -1,5 +1,5 @@
-//! Erases the bytes of deleted values from the node's own disk. Without this they stay for as long as little is
-//! written: in the log, in segments that wait to be overwritten, and in outdated images.
+//! Erases the bytes of deleted values from the node's own disk. Without this they stay for as long as little
+//! is written: in the log, in segments that wait to be overwritten, and in outdated images.
 
 use std::io;
 use std::path::Path;

@@ -52,5 +52,6 @@ fn an_encrypted_archive_shows_nothing_and_needs_all_its_keys() {
         let error = info(server.port, "archive_last_error").unwrap().unwrap();
         (!error.contains("no key is given")).then_some(error)
     });
+    assert_eq!(info(server.port, "archive_state").unwrap().unwrap(), "damaged");
     assert!(contents() == stored);
 }

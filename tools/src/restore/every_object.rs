@@ -39,7 +39,7 @@ pub(super) fn verify(catalog: &Catalog) -> Result<()> {
     let faults: Vec<String> = lost.chain(marks).chain(garbled).collect();
     ensure!(
         faults.is_empty(),
-        "the archive is damaged, {}:\n  {}\nPut sound objects back if you can. `holdfast archive repair` has the masters mend what they can, and accepts the rest",
+        "the archive is damaged, {}:\n  {}\nPut sound objects back if you can. `holdfast archive repair` has the masters mend what they can, and accepts the rest; a damaged mark or backup has to be deleted",
         counted(faults.len() as u64, "fault"),
         faults[..faults.len().min(FAULTS_SHOWN)].join("\n  ")
     );

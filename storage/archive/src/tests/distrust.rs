@@ -1,9 +1,12 @@
-//! Second writers, damage, clocks, and what is deleted: the master's verdict must be true, and a restore right
-//! or refused.
+//! Second writers, damage, clocks, and what is deleted: the master's verdict must be true, and a restore
+//! right or refused.
 
 use super::*;
 use crate::catalog::Occurrence;
 use crate::contents::{self, Backup};
+use crate::encryption::{Encryption, Keys};
+use crate::names::{IndexName, SetupName};
+use crate::setup::{self, Setup};
 use crate::verify::verify;
 
 const DAY_MS: u64 = 86_400_000;
@@ -260,4 +263,235 @@ fn a_backup_at_the_path_of_an_archive_stays_until_its_own_end() {
     assert_eq!(digests(&objects, &Moment::Mark(mark)).unwrap(), expected);
     prune(&*objects, own, now_ms + 31 * DAY_MS, 14 * DAY_MS).unwrap();
     assert!(names_in(&objects).iter().all(|name| !name.contains("backup") && !name.contains("marks")));
+}
+
+fn set_user(shard: &mut Shard, name: &str) -> u64 {
+    next_millisecond();
+    shard.uploader.setup = Some(Arc::new(Setup { users: name.into(), ..Setup::default() }));
+    shard.upload(RARELY);
+    wall_clock_ms()
+}
+
+fn named(objects: &Arc<dyn Objects>, part: &str) -> Vec<String> {
+    names_in(objects).into_iter().filter(|name| name.contains(part)).collect()
+}
+
+#[test]
+fn users_that_are_missing_are_mended_or_reported_and_never_replaced_by_those_of_another_time() {
+    for (lost, is_deleted) in (0..3).flat_map(|lost| [(lost, false), (lost, true)]) {
+        let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+        let mut shard = Shard { keep_ms: Some(DAY_MS), ..Shard::open(directory.path(), &objects) };
+        let users = ["ada", "bob", "eve"].map(|name| (name, set_user(&mut shard, name)));
+        let (id, names) = (shard.uploader.progress.stretch.unwrap(), named(&objects, "/setup/"));
+        assert!(names.len() == 3 && is_verified(&objects));
+        if is_deleted {
+            objects.delete(&names[lost]).unwrap()
+        } else {
+            garble(&objects, &names[lost])
+        }
+        assert!(!is_verified(&objects), "{lost} {is_deleted}");
+        let at = |at_ms| setup::at(&*objects, id, at_ms).ok().map(|(_, setup)| setup.users);
+        assert!(users.iter().all(|(name, at_ms)| at(Some(*at_ms)).is_none_or(|found| found == *name)));
+        assert_eq!(at(None).as_deref(), (lost < 2).then_some("eve"));
+        shard.repair();
+        assert!(is_verified(&objects) && at(None).as_deref() == Some("eve"));
+        let has_given_up = shard.uploader.verdict().repaired.iter().any(|line| line.contains("are lost"));
+        assert_eq!(has_given_up, lost < 2);
+        let since_ms = shard.uploader.progress.restorable_from_ms;
+        assert!(
+            at(since_ms).is_some()
+                && users.iter().all(|(_, ms)| Some(*ms) < since_ms || at(Some(*ms)).is_some())
+        );
+    }
+}
+
+/// Makes the node release log that the archive lacks, so that it begins another stretch.
+fn begin_next_stretch(shard: &mut Shard) {
+    next_millisecond();
+    (0..4).for_each(|_| shard.set("cold", &[2; 600_000]));
+    shard.store.checkpoint().unwrap();
+    shard.upload(RARELY);
+}
+
+#[test]
+fn old_users_are_deleted_with_their_moments_and_a_time_from_a_wrong_clock_does_not_stop_that() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut shard = Shard::open(directory.path(), &objects);
+    set_user(&mut shard, "ada");
+    begin_next_stretch(&mut shard);
+    let own = shard.uploader.progress.stretch.unwrap();
+    let first = catalog(&objects).stretches[1].indexes[0];
+    let index = catalog(&objects).stretches[1].read_index(&*objects, first).unwrap();
+    let ahead = own.name(Object::Index(IndexName { at_ms: first.at_ms + 400 * DAY_MS, ..first }));
+    objects.put(&ahead, contents::encode(&ahead, &index)).unwrap();
+    set_user(&mut shard, "bob");
+    shard.push("list");
+    shard.upload(ALWAYS);
+    set_user(&mut shard, "eve");
+    assert_eq!([named(&objects, "/setup/").len(), named(&objects, "/index/").len()], [4, 4]);
+    prune(&*objects, own, wall_clock_ms() + 2 * DAY_MS, DAY_MS).unwrap();
+    let setups = named(&objects, "/setup/").into_iter().map(|name| names::parse(&name).unwrap());
+    let setups = Vec::from_iter(setups);
+    assert!(
+        matches!(setups[..], [(id, Object::Setup(SetupName { number: 1, .. })), _] if id == own),
+        "{setups:?}"
+    );
+    assert_eq!(named(&objects, "/index/").len(), 1);
+}
+
+#[test]
+fn a_stretch_that_is_deleted_as_a_whole_is_reported_until_that_is_accepted() {
+    for is_own in [false, true] {
+        let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+        let (mut shard, _) = with_history(directory.path(), &objects);
+        let number = shard.uploader.progress.stretch.unwrap().number.to_string();
+        if !is_own {
+            begin_next_stretch(&mut shard);
+            assert!(catalog(&objects).stretches.len() == 2 && is_verified(&objects));
+            shard.uploader = Uploader::new(objects.clone());
+        }
+        let is_of_it = |name: &&String| names::parse(name).unwrap().0.number.to_string() == number;
+        names_in(&objects).iter().filter(is_of_it).for_each(|name| objects.delete(name).unwrap());
+        shard.upload(RARELY);
+        assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.mark().1);
+        assert!(shard.uploader.verdict().lost_until_ms.is_some() && !is_verified(&objects), "{is_own}");
+        shard.repair();
+        assert!(shard.uploader.verdict().lost_until_ms.is_none() && is_verified(&objects));
+    }
+}
+
+fn encrypted(stored: &Arc<dyn Objects>, file: &Arc<parking_lot::Mutex<String>>) -> Arc<dyn Objects> {
+    let file = file.clone();
+    let keys = Box::new(move || Ok(Keys::parse(file.lock().as_bytes()).unwrap()));
+    Arc::new(Encryption { stored: stored.clone(), keys: Some(keys), new_salt: crate::platform::new_salt })
+}
+
+#[test]
+fn a_key_that_is_removed_too_early_is_reported_until_it_is_back() {
+    let (directory, old, new) = (tempfile::tempdir().unwrap(), "1".repeat(32), "2".repeat(32));
+    let file = Arc::new(parking_lot::Mutex::new(old.clone()));
+    let objects = encrypted(&storage(), &file);
+    let (mut shard, _) = with_history(directory.path(), &objects);
+    *file.lock() = format!("{new}\n{old}");
+    shard.push("list");
+    shard.upload(ALWAYS);
+    // A look reads nothing that needs the old key.
+    *file.lock() = new.clone();
+    let shards = [shard.store.shard_id()].into();
+    let role = Role { cluster: CLUSTER, leads: true, slots: SlotRange::fold(SlotId::all()), shards };
+    // Another `archive-keep` makes a check due at once.
+    let often = Settings { delay_ms: 1, keep_ms: Some(2 * DAY_MS), ..settings(RARELY) };
+    let mut error = |settings| {
+        next_millisecond();
+        shard.uploader.hurry();
+        shard.uploader.step_and_check(&shard.store, &|| role.clone(), settings).unwrap();
+        shard.uploader.verdict().error.as_ref().map(ToString::to_string)
+    };
+    assert!((0..100_000).find_map(|_| error(often)).unwrap().contains("wrong key"));
+    // These checks have earned no right to read.
+    let rarely = Settings { delay_ms: 3_600_000, ..often };
+    assert!((0..3).all(|_| error(rarely).is_some()));
+    *file.lock() = format!("{new}\n{old}");
+    assert_eq!(error(rarely), None);
+}
+
+#[test]
+fn masters_with_different_keys_say_so() {
+    let (root, stored) = (tempfile::tempdir().unwrap(), storage());
+    let files = ["1", "2"].map(|digit| Arc::new(parking_lot::Mutex::new(digit.repeat(32))));
+    let [mut one, mut other] =
+        [0, 1].map(|at| Shard::open(&root.path().join(at.to_string()), &encrypted(&stored, &files[at])));
+    let shards = [one.store.shard_id(), other.store.shard_id()].into();
+    let role = Role { cluster: CLUSTER, leads: true, slots: SlotRange::fold(SlotId::all()), shards };
+    other.upload(RARELY);
+    let mut other_key = || {
+        one.uploader.hurry();
+        one.uploader.step(&one.store, &|| role.clone(), settings(RARELY)).unwrap();
+        one.uploader.verdict().other_key.clone()
+    };
+    assert!(other_key().unwrap().contains("wrong key"));
+    files[0].lock().push_str(&format!("\n{}", "2".repeat(32)));
+    assert_eq!(other_key(), None);
+}
+
+#[test]
+fn a_write_with_a_wrong_time_is_not_left_out_silently_when_no_other_follows_soon() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut shard = Shard::open(directory.path(), &objects);
+    shard.push("early");
+    let before_ms = wall_clock_ms();
+    next_millisecond();
+    shard.push("early");
+    shard.change(SlotId::of_key(b"during"), |data| {
+        data.set_now_ms(wall_clock_ms() + DAY_MS);
+        data.mutate(&Mutation::SetInteger { key: b"during"[..].into(), value: 1 });
+    });
+    let after_ms = wall_clock_ms();
+    for _ in 0..2 {
+        next_millisecond();
+        shard.upload(RARELY);
+        assert!(matches!(digests(&objects, &Moment::Time(after_ms)), Err(PlanError::TimeCameTwice(..))));
+        assert_eq!(digests(&objects, &Moment::Time(before_ms)).unwrap().len(), 1);
+        shard.push("much later");
+    }
+}
+
+#[test]
+fn without_the_object_complete_a_time_can_still_be_restored() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut shard = Shard::open(directory.path(), &objects);
+    shard.push("list");
+    let (expected, at_ms) = (shard.mark().1, wall_clock_ms());
+    next_millisecond();
+    shard.push("list");
+    shard.upload(RARELY);
+    garble(&objects, &first_named(&objects, "/complete/"));
+    assert!(digests(&objects, &Moment::Newest).unwrap_err().to_string().contains("move this object away"));
+    objects.delete(&first_named(&objects, "/complete/")).unwrap();
+    assert!(catalog(&objects).is_continuous() && digests(&objects, &Moment::Newest).is_err());
+    assert_eq!(digests(&objects, &Moment::Time(at_ms)).unwrap(), expected);
+}
+
+#[test]
+fn log_that_is_uploaded_afresh_raises_no_new_doubt() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let (mut shard, _) = with_history(directory.path(), &objects);
+    shard.push("list");
+    shard.upload(RARELY);
+    let newest = *catalog(&objects).stretches[0].indexes.last().unwrap();
+    named(&objects, "/log/").iter().for_each(|name| objects.delete(name).unwrap());
+    shard.upload(RARELY);
+    let pieces = &catalog(&objects).stretches[0].pieces;
+    assert!(pieces.iter().any(|piece| piece.name.first == newest.from) && is_verified(&objects));
+}
+
+#[test]
+fn in_a_folder_an_empty_index_is_mended_and_half_an_upload_is_deleted() {
+    let root = tempfile::tempdir().unwrap();
+    let folder = root.path().join("archive");
+    let objects = crate::platform::open(&format!("file://{}", folder.display()), true, "").unwrap();
+    let mut shard = Shard::open(&root.path().join("node"), &objects);
+    shard.push("list");
+    shard.upload(RARELY);
+    objects.put(&first_named(&objects, "/index/"), Vec::new()).unwrap();
+    shard.upload(RARELY);
+    assert!(shard.uploader.verdict().damage.is_none());
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.mark().1);
+
+    let [old, young] =
+        [1, 2].map(|number| folder.join(format!("{}#{number}", first_named(&objects, "/log/"))));
+    std::fs::File::create(&old).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    std::fs::File::create(&young).unwrap();
+    prune(&*objects, shard.uploader.progress.stretch.unwrap(), wall_clock_ms(), DAY_MS).unwrap();
+    assert!(!old.exists() && young.exists());
+}
+
+#[test]
+fn a_master_that_goes_on_from_an_older_index_remembers_that_the_newest_is_garbled() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let (mut shard, _) = with_history(directory.path(), &objects);
+    garble(&objects, named(&objects, "/index/").last().unwrap());
+    garble(&objects, &first_named(&objects, "/complete/"));
+    shard.repair();
+    assert!(is_verified(&objects));
 }

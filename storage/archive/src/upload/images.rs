@@ -17,7 +17,8 @@ use crate::names::{IndexName, Object, PASSES_PER_MS};
 /// is outdated. So two indexes later no deleted value is needed any more, and with the hour between two
 /// deletions it is gone within a day after `archive-keep`.
 const OUTDATED_MS_MAX: u64 = 10 * 3_600_000;
-/// No object is used for longer, so that a bucket rule that is this much longer than a moment's age spares it.
+/// No object is used for longer, so that a bucket rule that is this much longer than a moment's age spares
+/// it.
 const REUSED_MS_MAX: u64 = 7 * 86_400_000;
 
 /// Whether an index is due.

@@ -1,6 +1,6 @@
 //! When the archive is checked, and what is done about the findings.
 //!
-//! A *look* lists only what the newest moment needs. It costs three requests, and can only raise a doubt. A
+//! A *look* lists only what the newest moment needs. It costs three listings, and can only raise a doubt. A
 //! *check* (`check.rs`) lists the whole shard, and only a check without findings ends a doubt. Missing log is
 //! uploaded again while the node has it; all else is mended by a new index.
 
@@ -13,10 +13,11 @@ use holdfast_storage::store::Store;
 use super::images::Pass;
 use super::step::{Ended, Leading, Role, Settings, Step};
 use crate::check::{Check, Findings, Memory};
-use crate::contents::epoch_before;
-use crate::error::Result;
+use crate::contents::{self, epoch_before};
+use crate::error::{ArchiveError, Result, if_sound};
 use crate::names::{self, Object};
-use crate::objects::Objects;
+use crate::objects::{Listed, Objects};
+use crate::setup::Setup;
 use crate::stretch::{self, ShardListing};
 use crate::timeline::{self, heads};
 
@@ -39,6 +40,8 @@ pub struct Verdict {
     /// Shards with slots of which this node sees nothing in the storage. For a replica that is its own, also
     /// when nothing has changed there for minutes.
     pub absent: Vec<ShardId>,
+    /// Why it cannot read what another shard uploads. No restore could read both, then.
+    pub other_key: Option<String>,
     /// What the newest moment may lack, until that is mended and checked.
     pub damage: Option<String>,
     /// The master is checking or mending that, and will get done without help.
@@ -46,7 +49,7 @@ pub struct Verdict {
     /// Moments before this time are lost that `archive-keep` promises, ms since 1970.
     pub lost_until_ms: Option<u64>,
     /// Why the last check has failed.
-    pub error: Option<String>,
+    pub error: Option<ArchiveError>,
     /// When the last check ended, ms since 1970; 0 before the first.
     pub checked_ms: u64,
     /// A repair has been asked for, and is not over.
@@ -63,6 +66,9 @@ pub(super) struct Checks {
     /// The pause before the last look, while something is absent.
     absent_pause_ms: u64,
     next_check_ms: u64,
+    /// The pause after the last check that has not failed, and after the last one if it has.
+    pause_ms: u64,
+    retry_ms: u64,
     /// A check is running, and whether it is still about the master's stretch and index.
     running: Option<bool>,
     findings: Option<Findings>,
@@ -90,6 +96,14 @@ impl Checks {
         };
     }
 
+    /// Makes a look due, and a check if the last one has failed.
+    pub(super) fn hurry(&mut self) {
+        self.next_look_ms = 0;
+        if self.verdict.error.is_some() {
+            self.next_check_ms = 0;
+        }
+    }
+
     pub(super) fn begin_repair(&mut self) {
         (self.verdict.is_repairing, self.verdict.repaired) = (true, Vec::new());
         (self.reads_all, self.next_check_ms) = (true, 0);
@@ -111,7 +125,9 @@ impl Checks {
             return Ok(());
         }
         let (id, objects) = (leading.id, step.objects);
-        let completes = objects.list(&names::complete_folder(id.cluster), "")?;
+        let mut completes = objects.list(&names::complete_folder(id.cluster), "")?;
+        completes.retain(|object| object.name != id.name(Object::Complete));
+        self.verdict.other_key = other_key(objects, &completes, id.shard, role)?;
         let seen: Vec<ShardId> =
             completes.iter().filter_map(|object| Some(names::parse(&object.name)?.0.shard)).collect();
         let absent: Vec<ShardId> =
@@ -141,14 +157,23 @@ impl Checks {
             let stretch = stretch::of_listing(&listed)
                 .pop()
                 .unwrap_or_else(|| stretch::Stretch { id, ..Default::default() });
-            let is_there = objects.read(&id.name(Object::Index(*name)), Some(0..1));
-            let whole = is_there
+            let read = stretch.read_index(objects, *name);
+            if let Err(ArchiveError::Damaged { object, .. }) = &read {
+                // The check would take it as sound if it is listed.
+                leading.has_news |= leading.complete.garbled.insert(object.clone());
+            }
+            let whole = read
                 .and_then(|_| stretch.check_images(index))
                 .and_then(|()| stretch.between(name.from, leading.archived));
             match whole {
-                Err(error @ crate::ArchiveError::Damaged { .. }) => leading.doubt = Some(error.to_string()),
+                Err(error @ ArchiveError::Damaged { .. }) => leading.doubt = Some(error.to_string()),
                 whole => drop(whole?),
             }
+        }
+        if let Some(name) = leading.complete.setup.filter(|_| leading.next_setup_ms > 0)
+            && if_sound(contents::read::<Setup>(objects, &id.name(Object::Setup(name))))?.is_none()
+        {
+            leading.next_setup_ms = 0;
         }
         let requests = 3 + (listed.len() / NAMES_PER_REQUEST) as u64;
         let (period_ms, is_awaited) = (step.settings.delay_ms * LOOK_DELAYS * requests, !absent.is_empty());
@@ -193,14 +218,17 @@ impl Checks {
         if prunes {
             self.pruned = Some((wall_ms, settings.keep_ms));
         }
-        let unit_ms = (settings.delay_ms * CHECK_DELAYS).max(1);
-        let (since_ms, since_bytes) = *self.credited.get_or_insert((now_ms, uploaded_bytes));
-        let units = (now_ms - since_ms) / unit_ms;
-        self.credited = Some((since_ms + units * unit_ms, uploaded_bytes));
-        let requests = units.min(PRUNE_PERIOD_MS.div_ceil(unit_ms)) * settings.reading;
-        // Bytes that were not used are not saved up.
-        let bytes = (requests << 20) + (uploaded_bytes - since_bytes) / 4;
-        (self.memory.requests, self.memory.bytes) = (requests, self.memory.bytes.min(0) + bytes as i64);
+        // A check that has failed is repeated as it was, or the next one would pass by reading less.
+        if self.verdict.error.is_none() {
+            let unit_ms = (settings.delay_ms * CHECK_DELAYS).max(1);
+            let (since_ms, since_bytes) = *self.credited.get_or_insert((now_ms, uploaded_bytes));
+            let units = (now_ms - since_ms) / unit_ms;
+            self.credited = Some((since_ms + units * unit_ms, uploaded_bytes));
+            let requests = units.min(PRUNE_PERIOD_MS.div_ceil(unit_ms)) * settings.reading;
+            // Bytes that were not used are not saved up.
+            let bytes = (requests << 20) + (uploaded_bytes - since_bytes) / 4;
+            (self.memory.requests, self.memory.bytes) = (requests, self.memory.bytes.min(0) + bytes as i64);
+        }
         self.running = Some(true);
         Some(Check {
             objects: objects.clone(),
@@ -218,16 +246,20 @@ impl Checks {
 
     pub(super) fn take(&mut self, findings: Result<Findings>) {
         let is_current = self.running.take() == Some(true);
-        self.verdict.error = findings.as_ref().err().map(ToString::to_string);
+        self.verdict.error = findings.as_ref().err().cloned();
+        let retried_ms = std::mem::take(&mut self.retry_ms);
         match findings {
-            Ok(findings) if is_current => self.findings = Some(findings),
-            unused => {
-                self.reads_all = self.verdict.is_repairing;
-                if unused.is_err() {
-                    self.next_check_ms = clock::monotonic_ms() + 10 * RETRY_MS;
-                }
+            Ok(findings) if is_current => {
+                self.findings = Some(findings);
+                return;
+            }
+            Ok(_) => {}
+            Err(_) => {
+                self.retry_ms = (2 * retried_ms).min(self.pause_ms).max(10 * RETRY_MS);
+                self.next_check_ms = clock::monotonic_ms() + self.retry_ms;
             }
         }
+        self.reads_all = self.verdict.is_repairing;
     }
 
     /// Acts on the findings of the last check. The node must have been seen to lead since.
@@ -251,7 +283,9 @@ impl Checks {
             complete.given_up_ms = complete.given_up_ms.max(found.pruned.horizon_ms);
         }
         complete.garbled = std::mem::take(&mut found.garbled);
-        complete.succeeds.retain(|tip| found.others.iter().any(|other| other.number == tip.number));
+        complete
+            .succeeds
+            .retain(|tip| found.others.iter().chain(&found.missed).any(|other| other.number == tip.number));
         // Without slots it has no lease, and so may have a successor.
         if found.is_succeeded && !role.slots.is_empty() {
             complete.claim.turn = complete.claim.turn.saturating_add(1);
@@ -271,8 +305,13 @@ impl Checks {
         }
         let first_lsn = step.store.log().first_lsn();
         self.holes = found.holes.iter().copied().filter(|(from, _)| *from >= first_lsn).collect();
+        if found.setup != complete.setup || found.lacks_setup {
+            leading.next_setup_ms = 0;
+        }
         let refills =
             self.holes.first().map(|(from, end)| format!("the log from LSN {from} to {end} is missing"));
+        let refills = refills
+            .or_else(|| found.lacks_setup.then(|| "the users and the configuration are missing".into()));
         if let Some(damage) = found.damage.as_ref().or(refills.as_ref()) {
             tracing::error!(damage, "the archive lacks something; this master uploads it afresh");
             verdict.repaired.extend(verdict.is_repairing.then(|| format!("{damage}: uploaded afresh")));
@@ -303,9 +342,12 @@ impl Checks {
         }
         verdict.is_repairing &= !is_at_rest;
         let requests = 2 + (found.listed / NAMES_PER_REQUEST) as u64;
-        let pause_ms = (step.settings.delay_ms * CHECK_DELAYS * requests).min(PRUNE_PERIOD_MS);
-        self.next_check_ms =
-            if verdict.is_mending || verdict.is_repairing { 0 } else { clock::monotonic_ms() + pause_ms };
+        self.pause_ms = (step.settings.delay_ms * CHECK_DELAYS * requests).min(PRUNE_PERIOD_MS);
+        self.next_check_ms = if verdict.is_mending || verdict.is_repairing {
+            0
+        } else {
+            clock::monotonic_ms() + self.pause_ms
+        };
     }
 
     /// Uploads one piece of missing log again. Returns whether there was one.
@@ -313,10 +355,31 @@ impl Checks {
         self.holes.retain(|(from, end)| from < end && *from >= step.store.log().first_lsn());
         let Some((from, end)) = self.holes.last_mut() else { return Ok(false) };
         step.check_claim(leading)?;
-        if let Some(name) = step.upload_piece(leading, *from, *end)? {
+        // A look lists only the pieces that begin with the index or later.
+        let border = leading.index.as_ref().map(|(name, _)| name.from).filter(|border| *border > *from);
+        if let Some(name) = step.upload_piece(leading, *from, border.unwrap_or(*end).min(*end))? {
             *from = name.end;
             leading.has_news |= leading.complete.garbled.remove(&leading.id.name(Object::Log(name)));
         }
         Ok(true)
+    }
+}
+
+/// Why this master's keys do not read what the next shard has written last. If each master can read its next
+/// one, all have the same keys.
+fn other_key(
+    objects: &dyn Objects,
+    completes: &[Listed],
+    own: ShardId,
+    role: &Role,
+) -> Result<Option<String>> {
+    let next = role.shards.iter().find(|shard| **shard > own).or(role.shards.first());
+    let is_next = |id: &names::StretchId| Some(&id.shard) == next && id.shard != own;
+    let last =
+        completes.iter().rfind(|object| names::parse(&object.name).is_some_and(|(id, _)| is_next(&id)));
+    match last.map(|object| if_sound(objects.get(&object.name, None))) {
+        Some(Err(ArchiveError::Key(why))) => Ok(Some(why)),
+        Some(Err(error)) => Err(error),
+        Some(Ok(_)) | None => Ok(None),
     }
 }

@@ -8,8 +8,8 @@ use holdfast_storage::log::{Log, ReadError, view_checked_record};
 use holdfast_storage::platform::clock;
 
 use super::images::has_outdated_images;
-use super::step::{Ended, Leading, PIECE_WEIGHT_MIN, Role, Step, node_error};
-use crate::contents::{self, Claim, Complete, Index, LogPiece, epoch_before};
+use super::step::{Ended, Leading, PIECE_WEIGHT_MIN, Role, Step, known_shards, node_error};
+use crate::contents::{self, Claim, Complete, Index, LogPiece, Tip, epoch_before};
 use crate::error::{ArchiveError, Result, if_sound};
 use crate::names::{IndexName, Object, StretchId};
 use crate::objects::Objects;
@@ -82,7 +82,8 @@ pub(super) fn begin(
         Relation::Precedes | Relation::Diverges => None,
     });
     let id = continued.map(|(stretch, _)| stretch.id).unwrap_or_else(|| {
-        let after = stretches.last().map_or(0, |last| last.id.number.saturating_add(1));
+        let last = stretches.last().map(|last| last.id.number).max(left.map(|left| left.id.number));
+        let after = last.map_or(0, |last| last.saturating_add(1));
         let number = after.max(clock::wall_clock_ms());
         StretchId { cluster, shard, number, is_backup: step.settings.is_backup }
     });
@@ -95,7 +96,6 @@ pub(super) fn begin(
             timeline::note(&mut complete.succeeds, head.tip());
         }
     }
-    complete.succeeds.retain(|tip| stretches.iter().any(|stretch| stretch.id.number == tip.number));
     let noted = stretches.iter().flat_map(|stretch| &stretch.complete).flat_map(|said| &said.succeeds);
     let turn =
         noted.filter(|tip| tip.number == id.number).map(|tip| tip.turn).fold(complete.claim.turn, u64::max);
@@ -120,6 +120,8 @@ pub(super) fn begin(
         next_round_ms: 0,
         complete,
         has_news: true,
+        setup: None,
+        next_setup_ms: 0,
         needs_index: false,
         doubt: None,
         shards: BTreeSet::new(),
@@ -134,13 +136,22 @@ pub(super) fn begin(
     let first_ms = if is_empty && !id.is_backup { first_record_ms(log)? } else { None };
     if first_ms.is_some() {
         leading.archived = Lsn::ZERO;
+    } else if let Some(left) = left.filter(|_| continued.is_none())
+        && stretches.iter().all(|stretch| stretch.id != left.id)
+    {
+        // It was deleted as a whole. Only this master can still tell what it had.
+        let (was, now) = (&left.complete, &mut leading.complete);
+        let last_ms = was.first_ms.map_or(0, |_| step.progress.complete_ms);
+        let tip = Tip { number: left.id.number, lsn: left.archived.0, turn: was.claim.turn, last_ms };
+        was.succeeds.iter().chain([&tip]).for_each(|tip| timeline::note(&mut now.succeeds, *tip));
+        now.given_up_ms = now.given_up_ms.max(was.given_up_ms);
     }
     if is_new {
         leading.complete.lsn = leading.archived.0;
         leading.complete.epoch = epoch_before(&log.epoch_history(), leading.archived).0;
         leading.complete.keep_ms = step.settings.keep_ms;
     }
-    leading.complete.shards = super::known_shards(&leading.complete, &role);
+    leading.complete.shards = known_shards(&leading.complete, &role);
     if !id.is_backup {
         let name = id.name(Object::Complete);
         step.put(&name, contents::encode(&name, &leading.complete))?;
@@ -181,6 +192,12 @@ fn inherited(stretches: &[Stretch], id: StretchId) -> Complete {
         if let Some(said) = &stretch.complete {
             complete.given_up_ms = complete.given_up_ms.max(said.given_up_ms);
             complete.garbled.extend(said.garbled.iter().cloned());
+            // The loss of a whole stretch is still to be reported.
+            for tip in
+                said.succeeds.iter().filter(|tip| stretches.iter().all(|own| own.id.number != tip.number))
+            {
+                timeline::note(&mut complete.succeeds, *tip);
+            }
         }
     }
     complete

@@ -1,6 +1,7 @@
 //! What a step of the uploader works with, and how it uploads log.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use holdfast_ids::{ClusterId, Lsn, ShardId, SlotRange};
 use holdfast_storage::log::{MORE_FOLLOWS, view_checked_record, whole_records};
@@ -12,6 +13,7 @@ use crate::contents::{self, Complete, Index, encode_log};
 use crate::error::{ArchiveError, Result, if_sound};
 use crate::names::{IndexName, LogName, Object, StretchId};
 use crate::objects::Objects;
+use crate::setup::Setup;
 use crate::stretch::DISORDER_MS_MAX;
 
 /// An object is uploaded when it has about this many bytes.
@@ -88,6 +90,10 @@ pub(super) struct Leading {
     pub(super) complete: Complete,
     /// It has such changes.
     pub(super) has_news: bool,
+    /// What the setup has that `complete` names, if this master has written or read it.
+    pub(super) setup: Option<Arc<Setup>>,
+    /// When a changed setup may be written, monotonic clock, ms. With 0 the stored one is checked at once.
+    pub(super) next_setup_ms: u64,
     /// The index does not give the newest moment any more, and has lost the rows whose images are missing.
     pub(super) needs_index: bool,
     /// Why the storage may lack something. A check is to find out.
@@ -115,6 +121,14 @@ pub(super) struct Step<'s> {
     pub(super) objects: &'s dyn Objects,
     pub(super) progress: &'s mut Progress,
     pub(super) settings: Settings,
+}
+
+/// The shards of `before` and those that have slots now, each with the time since which it has had none.
+pub(super) fn known_shards(before: &Complete, role: &Role) -> Vec<(contents::ShardBytes, Option<u64>)> {
+    let gone = before.shards.iter().filter(|(shard, _)| !role.shards.contains(&ShardId(*shard)));
+    let gone = gone.map(|&(shard, since_ms)| (shard, since_ms.or_else(|| Some(clock::wall_clock_ms()))));
+    let all: BTreeSet<_> = gone.chain(role.shards.iter().map(|shard| (shard.0, None))).collect();
+    all.into_iter().collect()
 }
 
 pub(super) fn node_error(error: impl ToString) -> ArchiveError {
@@ -207,7 +221,9 @@ impl Step<'_> {
             }
         }
         if let Some((_, at_ms)) = leading.round.take_if(|(end, _)| leading.archived >= *end) {
-            self.progress.complete_ms = at_ms;
+            // A round that has waited for the storage has uploaded later records, too.
+            let known_ms = Some(self.progress.complete_ms).filter(|ms| *ms <= clock::wall_clock_ms());
+            self.progress.complete_ms = at_ms.max(known_ms.unwrap_or_default());
         }
         Ok(is_due)
     }

@@ -1,0 +1,65 @@
+//! Keeps a master's users and its configuration in its stretch.
+
+use std::sync::Arc;
+
+use holdfast_storage::platform::clock;
+
+use super::step::{Leading, Step};
+use crate::contents;
+use crate::error::{Result, if_sound};
+use crate::names::{Object, SetupName};
+use crate::setup::{self, Entry, Setup};
+use crate::stretch::CLOCKS_DIFFER_MS_MAX;
+
+/// An unchanged setup is written again after this time, so that no rule of a bucket expires the only one.
+const RENEWAL_MS: u64 = 12 * 3_600_000;
+
+/// One from a clock that was ahead would not count for the moments until then.
+fn is_recent(name: SetupName) -> bool {
+    let now_ms = clock::wall_clock_ms();
+    (now_ms.saturating_sub(RENEWAL_MS)..now_ms + CLOCKS_DIFFER_MS_MAX).contains(&name.at_ms)
+}
+
+impl Step<'_> {
+    /// Sees to it that the stretch's newest setup is `wanted`, if that is due.
+    pub(super) fn upload_setup(&mut self, leading: &mut Leading, wanted: Option<&Arc<Setup>>) -> Result<()> {
+        let Some(wanted) = wanted else { return Ok(()) };
+        let is_known = leading.setup.as_ref().is_some_and(|known| Arc::ptr_eq(known, wanted))
+            && leading.complete.setup.is_some_and(is_recent);
+        if leading.next_setup_ms > 0 && (is_known || clock::monotonic_ms() < leading.next_setup_ms) {
+            return Ok(());
+        }
+        self.check_claim(leading)?;
+        if !self.can_continue(leading) {
+            return Ok(());
+        }
+        let (id, said) = (leading.id, leading.complete.setup);
+        let newest = setup::list(self.objects, id)?.last().map(Entry::name).max(said);
+        let mut stored = None;
+        if let Some(name) = newest.map(|newest| id.name(Object::Setup(newest))) {
+            stored = if_sound(contents::read::<Setup>(self.objects, &name))?;
+            if let Some(known) = leading.setup.as_ref().filter(|_| stored.is_none() && newest == said) {
+                if !self.settings.is_backup {
+                    tracing::error!(name, "the archive lacks its users; this master uploads them afresh");
+                }
+                self.put(&name, contents::encode(&name, &**known))?;
+                stored = Some(Setup::clone(known));
+            }
+            leading.has_news |= stored.is_some() && leading.complete.garbled.remove(&name);
+        }
+        let name = match newest {
+            Some(newest) if is_recent(newest) && stored.as_ref() == Some(&**wanted) => newest,
+            _ => {
+                let number = newest.map_or(0, |newest| newest.number.saturating_add(1));
+                let name = SetupName { number, at_ms: clock::wall_clock_ms() };
+                let object = id.name(Object::Setup(name));
+                self.put(&object, contents::encode(&object, &**wanted))?;
+                name
+            }
+        };
+        leading.has_news |= said != Some(name);
+        (leading.complete.setup, leading.setup) = (Some(name), Some(wanted.clone()));
+        leading.next_setup_ms = clock::monotonic_ms() + 1 + self.settings.delay_ms / 2;
+        Ok(())
+    }
+}
