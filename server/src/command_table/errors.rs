@@ -129,7 +129,15 @@ impl CommandError {
     /// Whether Redis would not stop halfway through a transaction or script for this. Then holdfast does not
     /// either: it takes back what was done ([`Self::Aborted`]).
     pub fn aborts_group(&self) -> bool {
-        matches!(self, Self::OwnLimit(_) | Self::Aborted(_) | Self::Oom | Self::Misconf(_) | Self::NoReplicas)
+        matches!(
+            self,
+            Self::OwnLimit(_)
+                | Self::Aborted(_)
+                | Self::Oom
+                | Self::Misconf(_)
+                | Self::NoReplicas
+                | Self::NotInTransaction
+        )
     }
 
     /// Error for `arguments` that begin with an unknown command name. [`Self::Http`] if that name shows that

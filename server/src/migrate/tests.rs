@@ -90,8 +90,10 @@ fn keys_go_to_redis_and_come_back() {
         SET t w => OK
         MIGRATE PORT t 99 1000 => ERR Target instance replied with error: ERR DB index is out of range
         MULTI => OK
+        SET t half => QUEUED
         MIGRATE PORT t 0 1000 => QUEUED
-        EXEC => [ERR Command not allowed inside a transaction]
+        EXEC => EXECABORT Transaction discarded because of: ERR Command not allowed inside a transaction (all its changes were rolled back)
+        GET t => w
         ",
     );
     run_dialogue(

@@ -291,6 +291,13 @@ fn a_script_that_a_limit_of_ours_ends_leaves_nothing_also_in_a_transaction() {
         ("redis.pcall('flushall') return 1", "looks at all slots"),
         ("string.rep('x', 1e10)", "too large"),
         ("string.find('a', string.rep('a?', 2000))", "too complex"),
+        ("pcall(string.find, 'a', string.rep('a?', 2000)) return 1", "too complex"),
+        ("coroutine.resume(coroutine.create(function() ('x'):rep(1e10) end)) return 1", "too large"),
+        ("table.insert({}, -1e9, 1)", "out of bounds"),
+        ("local t = {} for _ = 1, 300 do t = {t} end pcall(cjson.encode, t) return 1", "limit of holdfast"),
+        ("cjson.decode_max_depth(5000) cjson.decode(('['):rep(2000))", "limit of holdfast"),
+        ("cmsgpack.unpack(string.char(0x91):rep(300))", "limit of holdfast"),
+        ("redis.pcall('migrate', 'localhost', 1, 'a', 0, 1) return 1", "not allowed from script"),
         ("local text = string.rep('x', 1e6):rep(400) return #(text .. text)", "not enough memory"),
     ] {
         if why == "OOM" {

@@ -56,3 +56,12 @@ pub fn check() -> mlua::Result<()> {
     let why = RUNNING.with_borrow(|running| running.as_ref().and_then(|running| running.must_end()));
     why.map_or(Ok(()), |why| Err(Error::external(Refused(why))))
 }
+
+/// Ends the script of this thread with `error` if it has written, so that it is rolled back.
+pub fn abort_if_written(error: String) {
+    RUNNING.with_borrow(|running| {
+        if let Some(running) = running.as_ref().filter(|running| running.has_written()) {
+            running.abort(error);
+        }
+    });
+}

@@ -2,7 +2,7 @@
 
 use mlua::{Error, Lua, Table, Value};
 
-use super::end_check::Refused;
+use super::end_check::{self, Refused};
 use crate::command_table::errors::CommandError;
 
 /// The name of scripts in their error messages.
@@ -10,17 +10,39 @@ pub const SCRIPT: &str = "@user_script";
 /// The name of libraries in their error messages.
 pub const FUNCTION: &str = "@user_function";
 
-/// Whether the error with which a script has ended comes from a limit of Lua that Redis does not have. Lua's
-/// errors are only texts, and some of these are raised by its C code (`server/lua/edits.rs`).
+/// Stands in the errors of Lua's libraries for input that Redis would have taken.
+pub const OWN_LIMIT: &str = "a limit of holdfast";
+
+/// Whether an error in a script comes from a limit of Lua that Redis does not have. Lua's errors are only
+/// texts, and some of these are raised by its C code (`server/lua/edits.rs`).
 pub fn is_own_limit(error: &str) -> bool {
-    const LIMITS: [&str; 5] = [
+    const LIMITS: [&str; 7] = [
+        OWN_LIMIT,
         "not enough memory",
         "more than 512 MB",
         "resulting string too large",
         "malformed pattern (too complex)",
+        "(position out of bounds)",
         "more than a second to compile",
     ];
     LIMITS.iter().any(|limit| error.contains(limit))
+}
+
+/// Whether a script may go on after it has caught `error`. One that has written must not after a limit of
+/// ours: it would take a way that it never takes in Redis, and leave its work half done.
+///
+/// # Errors
+/// As [`end_check::check`].
+pub fn check_caught(error: &Value) -> mlua::Result<()> {
+    let text = match error {
+        Value::String(text) => Some(text.to_string_lossy()),
+        Value::Error(error) => Some(message(error)),
+        _ => None,
+    };
+    if let Some(text) = text.filter(|text| is_own_limit(text)) {
+        end_check::abort_if_written(format!("ERR {}", text.trim_start_matches("ERR ")));
+    }
+    end_check::check()
 }
 
 /// The reply for an error that no script could catch.

@@ -31,6 +31,8 @@ const WRITTEN_BYTES_MAX: usize = 512 << 20;
 /// Most bytes of a reply to a script. It would not fit into the memory of Lua.
 const REPLY_BYTES_MAX: usize = 1 << 30;
 
+const NOT_FROM_SCRIPT: &str = "ERR This Redis command is not allowed from script";
+
 /// What the commands of a script may do.
 #[derive(Clone, Copy)]
 pub struct Permissions {
@@ -187,10 +189,11 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         let call = Call::new(id, spec, words);
         let handler = call.handler;
         let is_denied = spec.has(Flag::NoScript) && !self.node.scripts_may_call_all();
-        if is_denied
-            || matches!(handler, Handler::Transaction | Handler::Script(_) | Handler::Migrate | Handler::Fill)
-        {
-            return Err(text("ERR This Redis command is not allowed from script"));
+        if is_denied || matches!(handler, Handler::Transaction | Handler::Script(_)) {
+            return Err(text(NOT_FROM_SCRIPT));
+        }
+        if matches!(handler, Handler::Migrate | Handler::Fill) {
+            return Err(CommandError::OwnLimit(NOT_FROM_SCRIPT.into()));
         }
         if !self.session.login.needs_no_check() {
             permission::check(
@@ -244,7 +247,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         self.limit.count(context.data, &call, self.config);
         self.node.show_to_monitors(words, self.session, true);
         call.reply_at_once(&next?, &mut context.reply)
-            .map_err(|_| text("ERR This Redis command is not allowed from script"))?;
+            .map_err(|_| CommandError::OwnLimit(NOT_FROM_SCRIPT.into()))?;
         match context.reply.position() < context.reply.bytes_max() {
             true => Ok(()),
             false => Err(CommandError::OwnLimit("ERR the reply is too long for a script".into())),

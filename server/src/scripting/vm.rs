@@ -12,7 +12,9 @@ use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
 
 use super::end_check::{self, Refused};
-use super::errors::{FUNCTION, SCRIPT, as_raised, error_for_script, message, own_text, raised_text};
+use super::errors::{
+    FUNCTION, SCRIPT, as_raised, check_caught, error_for_script, message, own_text, raised_text,
+};
 use super::lua_calls::{self, Ended, KeptFunction};
 use super::lua_libraries::JsonSettings;
 use super::redis_call::RedisCalls;
@@ -362,9 +364,9 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>, version: &str) -> mlu
     host.raw_set("version_number", version_number(version))?;
     // Every error that a `pcall` of the script has caught passes through here. When the script must end, this
     // raises an error again, so that no `pcall` stops it.
-    let caught = |lua: &Lua, error| end_check::check().and_then(|()| error_for_script(lua, error, false));
+    let caught = |lua: &Lua, error| check_caught(&error).and_then(|()| error_for_script(lua, error, false));
     host.raw_set("error_for_script", lua.create_function(caught)?)?;
-    let ended = |lua: &Lua, error| end_check::check().and_then(|()| as_raised(lua, error));
+    let ended = |lua: &Lua, error| check_caught(&error).and_then(|()| as_raised(lua, error));
     coroutines::prepare(lua, lua.create_function(ended)?)?;
     host.raw_set("on_error", lua.create_function(|lua, error| error_for_script(lua, error, true))?)?;
     // For functions that take long without running an instruction of the script.

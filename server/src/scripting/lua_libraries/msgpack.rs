@@ -5,6 +5,7 @@ use mlua::{Lua, MultiValue, Table, Value};
 use super::errors::raised;
 use super::tables::{BYTES_MAX, RESULTS_MAX, list_length};
 use crate::scripting::end_check::{self, Steps};
+use crate::scripting::errors::OWN_LIMIT;
 
 /// Deepest nesting of tables. Tables below it become nil.
 const DEPTH_MAX: usize = 16;
@@ -180,7 +181,7 @@ impl<'b> Reader<'b> {
 
     fn value(&mut self, lua: &Lua, depth: usize) -> mlua::Result<Value> {
         if depth > 128 {
-            return Err(raised(lua, "Bad data format in input."));
+            return Err(raised(lua, &format!("the input is nested more than 128 deep, {OWN_LIMIT}")));
         }
         self.steps.count()?;
         let signed = |number: u64, bits: u32| Value::Integer((number << (64 - bits)) as i64 >> (64 - bits));

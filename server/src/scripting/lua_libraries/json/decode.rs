@@ -4,6 +4,7 @@ use mlua::{Lua, Table, Value};
 
 use super::settings::Settings;
 use crate::scripting::end_check::Steps;
+use crate::scripting::errors::OWN_LIMIT;
 use crate::scripting::lua_libraries::errors::raised;
 
 /// Deepest nesting of lists and objects, whatever limit a script sets. Each open one needs a reference in
@@ -271,7 +272,11 @@ impl Reader<'_> {
         if depth <= self.settings.decode_depth_max.min(DEPTH_MAX) {
             return Ok(());
         }
-        let text = format!("Found too many nested data structures ({depth}) at character {}", self.position);
+        let mut text =
+            format!("Found too many nested data structures ({depth}) at character {}", self.position);
+        if depth <= self.settings.decode_depth_max {
+            text = format!("{text}, {OWN_LIMIT}");
+        }
         Err(raised(self.lua, &text))
     }
 }

@@ -4,6 +4,7 @@ use mlua::{Lua, Table, Value};
 
 use super::settings::{Invalid, Settings};
 use crate::scripting::end_check::{self, Steps};
+use crate::scripting::errors::OWN_LIMIT;
 use crate::scripting::lua_libraries::errors::{raised, type_name};
 use crate::scripting::lua_libraries::tables::{BYTES_MAX, list_index};
 use crate::scripting::numbers::general;
@@ -113,7 +114,12 @@ impl Writer<'_> {
     fn table(&mut self, table: &Table, depth: i64) -> Result<(), Failure> {
         end_check::check()?;
         if depth > self.settings.encode_depth_max.min(DEPTH_MAX) {
-            return Err(Failure::Text(format!("Cannot serialise, excessive nesting ({depth})")));
+            let whose = if depth <= self.settings.encode_depth_max {
+                format!(", {OWN_LIMIT}")
+            } else {
+                String::new()
+            };
+            return Err(Failure::Text(format!("Cannot serialise, excessive nesting ({depth}){whose}")));
         }
         if let Some(length) = self.length(table)? {
             self.out.push(b'[');
