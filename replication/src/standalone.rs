@@ -3,9 +3,10 @@
 //! point are the same as in a cluster.
 //!
 //! A node that becomes master again begins a new epoch in its log, so that its new records cannot be mistaken
-//! for records of its old master. For the same reason the directory of a cluster's node is only read, until
-//! an operator says REPLICAOF NO ONE: if the node started in its cluster again, its log would have records
-//! that no other node has.
+//! for records of its old master. So does each start of a master that may have replicas: nothing tells it
+//! whether its directory is an older copy, and they have more. For the same reason the directory of a
+//! cluster's node is only read, until an operator says REPLICAOF NO ONE: if the node started in its cluster
+//! again, its log would have records that no other node has.
 
 use std::io;
 use std::net::SocketAddr;
@@ -217,6 +218,8 @@ impl Driver {
         };
         let (stream, _) = ShardStream::start(store.clone(), stream_config, Arc::new(|_| ()));
         let (event_sender, connection_events) = mpsc::channel(CONNECTION_EVENTS_MAX);
+        // An empty directory begins no epoch, so that it can still join a cluster.
+        let may_have_replicas = !config.listeners.is_empty() && store.log().end().lsn > Lsn::ZERO;
         let listeners: io::Result<Vec<_>> = config.listeners.into_iter().map(platform::listen).collect();
         let links = Links::open(me.clone(), book.clone(), listeners?, event_sender);
         let (request_sender, requests) = Requests::new();
@@ -261,7 +264,9 @@ impl Driver {
                 );
                 driver.refuse_writes();
             }
-            None if driver.may_continue_epoch() => driver.lead(driver.store.log().epoch()),
+            None if !may_have_replicas && driver.may_continue_epoch() => {
+                driver.lead(driver.store.log().epoch())
+            }
             None => driver.lead(new_standalone_epoch(driver.store.log().epoch())?),
         }
         Ok((driver, standalone))

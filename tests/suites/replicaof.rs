@@ -220,6 +220,39 @@ fn a_replica_that_starts_as_a_master_does_not_mix_its_records_with_those_of_its_
 }
 
 #[test]
+fn a_master_that_starts_on_an_older_directory_does_not_mix_its_records_with_those_that_its_replica_has() {
+    let Pair { mut one, mut two, _directory: directory } = following_pair();
+    let older = directory.path().join("older");
+    assert!(one.terminate().success());
+    let copied = std::process::Command::new("cp").arg("-a").arg(one.directory()).arg(&older).status();
+    assert!(copied.expect("cp runs").success());
+    one.start();
+    assert!(call(&one, &["SET", "b", "1"]).is_ok());
+    wait_until_follows(&two, &one);
+    two.signal(libc::SIGSTOP);
+    one.kill();
+    std::fs::remove_dir_all(one.directory()).expect("it can be removed");
+    std::fs::rename(older, one.directory()).expect("it can be moved");
+    one.start();
+    // The first record is as long as the one that only the replica has, so that the logs seem to fit together.
+    for key in ["c", "d"] {
+        assert!(call(&one, &["SET", key, "1"]).is_ok());
+    }
+    two.signal(libc::SIGCONT);
+    wait_until_follows(&two, &one);
+    assert!(two.terminate().success());
+    // Where it is depends on which of the two epochs has the higher random number.
+    let dumps = ["wal/set-aside", "set-aside"].map(|folder| {
+        let dump = std::process::Command::new(BINARY)
+            .args(["wal", "dump"])
+            .arg(two.directory().join(folder))
+            .output();
+        holdfast_tests::cluster::text_of(&dump.expect("the tool runs"))
+    });
+    assert!(dumps.concat().contains("\"b\""), "the write is not kept: {dumps:?}");
+}
+
+#[test]
 fn the_roles_after_a_failover_and_config_rewrite_survive_a_restart() {
     let Pair { mut one, mut two, _directory: directory } = following_pair();
     let texts = [String::new(), format!("replicaof 127.0.0.1 {}\n", one.port)];
@@ -256,7 +289,8 @@ fn a_failover_passes_over_a_replica_that_has_everything_but_hangs() {
     hanging.wait_until_stopped();
     assert!(call(&one, &["FAILOVER"]).is_ok());
     wait_for_failover_state(&one, "no-failover");
-    assert_eq!(info(living, "role"), "master");
+    // It leads when its new epoch is on its disk.
+    wait_for("the living replica to lead", || info(living, "role") == "master");
     hanging.signal(libc::SIGCONT);
 }
 

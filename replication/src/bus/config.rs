@@ -76,8 +76,8 @@ pub enum StartError {
     },
     /// The data directory belongs to a node without a cluster that has begun log epochs of its own.
     #[error(
-        "this directory belongs to a node without a cluster that has begun log epochs of its own (after REPLICAOF NO ONE or a power cut), and a \
-         cluster cannot continue its log. Start this node without cluster-enabled, start a cluster with empty directories, and copy the keys: \
+        "this directory belongs to a node without a cluster that has begun log epochs of its own (after REPLICAOF NO ONE, a power cut, \
+         or a restart with a cluster-secret), and a cluster cannot continue its log. Start this node without cluster-enabled, start a cluster with empty directories, and copy the keys: \
          holdfast import --from HOST:PORT --to HOST:PORT"
     )]
     StandaloneDirectory,

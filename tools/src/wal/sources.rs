@@ -79,20 +79,12 @@ impl Span {
         }
         let mut logs = Vec::new();
         for directory in &self.directories {
-            let within = std::fs::read_dir(directory).into_iter().flatten().flatten();
-            let nodes: Vec<PathBuf> = within
-                .map(|entry| entry.path().join("wal"))
-                .filter_map(|wal| log_directory(&wal).ok())
-                .collect();
             ensure!(
                 directory.exists() || !directory.to_string_lossy().contains(':'),
                 "{} is no directory; a node is named with --node",
                 directory.display()
             );
-            match log_directory(directory) {
-                Err(_) if !nodes.is_empty() => logs.extend(nodes),
-                own => logs.push(own?),
-            }
+            logs.extend(logs_at(directory)?);
         }
         Ok(Logs::Directories(logs, false))
     }
@@ -107,6 +99,16 @@ impl Span {
     }
 }
 
+/// The log of `directory`, or else those of the directories in it, in the order of their names.
+fn logs_at(directory: &Path) -> Result<Vec<PathBuf>> {
+    log_directory(directory).map(|own| vec![own]).or_else(|error| {
+        let within = std::fs::read_dir(directory).into_iter().flatten().flatten();
+        let mut logs: Vec<PathBuf> = within.filter_map(|entry| log_directory(&entry.path()).ok()).collect();
+        logs.sort();
+        if logs.is_empty() { Err(error) } else { Ok(logs) }
+    })
+}
+
 impl Logs {
     fn of_archive(archive: Archive) -> Result<Self> {
         let (running, catalog) = (archive.running, archive.into_one()?);
@@ -114,11 +116,11 @@ impl Logs {
         Ok(Self::Archive(catalog, is_running))
     }
 
-    /// The log of one directory, or an archive.
+    /// The log of one directory, the logs in a folder such as `wal/set-aside`, or an archive.
     pub(super) fn at(place: &Path, past_damage: bool, keys: &KeyOption) -> Result<Self> {
         match archive_at(place, keys)? {
             Some(archive) => Self::of_archive(archive),
-            None => Ok(Self::Directories(vec![log_directory(place)?], past_damage)),
+            None => Ok(Self::Directories(logs_at(place)?, past_damage)),
         }
     }
 
