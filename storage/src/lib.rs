@@ -58,6 +58,7 @@ pub mod repair;
 pub mod store;
 /// Moves slots between shards.
 pub mod transfer;
+pub mod missed_moves;
 
 /// Bytes that earlier versions wrote, for the tests of the formats.
 #[cfg(test)]

@@ -4,8 +4,8 @@
 //!
 //! This module does not decide who owns a slot. It makes sure that clients neither see nor change a slot
 //! while its owner is being decided. It deletes a slot's keys only when two conditions hold: a note among the
-//! slot's data ([`crate::slot_moves`]) or the registry says that it was moving, and the caller's function,
-//! called while the slot is held, says that another shard owns it.
+//! slot's data says that it was moving ([`crate::slot_moves`]), and the caller's function, called while the
+//! slot is held, says that another shard owns it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -52,6 +52,9 @@ pub enum TransferError {
     /// The log accepts no records.
     #[error(transparent)]
     Append(#[from] AppendError),
+    /// Keys that may be the only copy cannot be written to `set-aside/`.
+    #[error("the old keys of slots that have moved away cannot be set aside: {0}")]
+    SetAside(std::io::Error),
     /// The received bytes are not an image.
     #[error("image of a slot: {0}")]
     Image(#[from] ImageError),
@@ -473,59 +476,6 @@ pub fn finish_old_moves(store: &Store, owner: &dyn Fn(SlotId) -> SlotOwner) -> R
     Ok(emptied)
 }
 
-/// Deletes the keys of those of `slots` that have moved to another shard without this log knowing of it,
-/// because its end was lost. `has_moved_out` is called while the slot is held. Returns the emptied slots.
-///
-/// # Errors
-/// When this node cannot write. The next call continues.
-pub fn finish_missed_moves(
-    store: &Store,
-    slots: impl Iterator<Item = SlotId>,
-    has_moved_out: &dyn Fn(SlotId) -> bool,
-) -> Result<Vec<SlotId>, TransferError> {
-    let (mut scratch, mut emptied) = (Scratch::default(), Vec::new());
-    for id in slots.filter(|id| store.slots().with(*id, |slot| slot.holds_keys())) {
-        change_as(store, id, &mut scratch, |set| {
-            if !set.has_moving() && has_moved_out(id) {
-                set.flush_moving_data(id);
-                delete_note(set, id, ORDERED)?;
-                emptied.push(id);
-            }
-            Ok(WriterNumber::MOVED_AWAY)
-        })?;
-    }
-    write_log(store)?;
-    Ok(emptied)
-}
-
-/// What a node lacks of slots that have moved to its shard.
-#[derive(Default, PartialEq, Eq, Debug)]
-pub struct LackingSlots {
-    /// It has not received these, or only a part of them.
-    pub not_received: Vec<SlotId>,
-    /// It has records of these, but no keys. They were empty, or have come back after an earlier time here.
-    pub empty: Vec<SlotId>,
-}
-
-impl LackingSlots {
-    /// Looks at these slots, which have moved to this node's shard. Waits for commands that hold them.
-    pub fn among(store: &Store, moved_in: &[SlotId]) -> Self {
-        let mut lacking = Self::default();
-        for &id in moved_in {
-            store.slots().with(id, |slot| {
-                let is_partial =
-                    matches!(MoveNote::of(slot.keyspace(DatabaseId::SYSTEM)), Some(MoveNote::In(_)));
-                if is_partial || slot.sequence() == SlotSequence::ZERO {
-                    lacking.not_received.push(id);
-                } else if !slot.holds_keys() {
-                    lacking.empty.push(id);
-                }
-            });
-        }
-        lacking
-    }
-}
-
 /// Notes that the slot is to move to the shard `to`. Returns the LSN up to which the log has to be committed
 /// so that every later master finds the order.
 ///
@@ -558,7 +508,7 @@ pub fn noted_orders(store: &Store) -> Vec<(SlotId, ShardId)> {
 }
 
 /// Writes all records that were appended. Returns the end of the log.
-fn write_log(store: &Store) -> Result<Lsn, TransferError> {
+pub(crate) fn write_log(store: &Store) -> Result<Lsn, TransferError> {
     let end = store.log().end().lsn;
     store.log().write_up_to(end)?;
     Ok(end)
@@ -576,7 +526,7 @@ fn change(
 }
 
 /// As [`change`]. `work` returns what the record means for a reader of the log.
-fn change_as(
+pub(crate) fn change_as(
     store: &Store,
     slot: SlotId,
     scratch: &mut Scratch,
@@ -605,7 +555,7 @@ fn note_move(set: &mut LockedSlots<'_>, slot: SlotId, moving: MoveNote) -> Resul
     write_note(set, slot, &Mutation::SetString { key: MOVING.into(), value, expiry: Expiry::Clear })
 }
 
-fn delete_note(set: &mut LockedSlots<'_>, slot: SlotId, key: &[u8]) -> Result<(), TransferError> {
+pub(crate) fn delete_note(set: &mut LockedSlots<'_>, slot: SlotId, key: &[u8]) -> Result<(), TransferError> {
     write_note(set, slot, &Mutation::Delete { key: key.into(), reason: DeleteReason::Command })
 }
 

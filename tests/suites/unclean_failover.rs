@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use holdfast_tests::cluster::{ClusterUnderTest, PATIENCE, Suite, slot_of, text_of};
 use holdfast_tests::cluster_view;
+use holdfast_tests::process::Node;
 
 const SUITE: Suite = Suite {
     binary: env!("CARGO_BIN_EXE_holdfast-under-test"),
@@ -170,6 +171,13 @@ fn accept_loss_names_the_slots_that_moved_in_and_those_that_moved_out_can_come_b
     assert!(said.contains(&format!("ALL keys of slots {} are LOST", slot_of(&comes))), "{said}");
     cluster.wait_until_promoted(replica);
     wait_for(&cluster, replica, &["DBSIZE"], "0");
+    let mut single = Node::started(SUITE.binary, &cluster.directory().join("single"), &[]);
+    let file = cluster.directory_of(replica).join("set-aside/moved-slots-1");
+    let to = single.address().to_string();
+    let imported = Command::new(SUITE.binary).args(["import", "--to", &to, "--from"]).arg(file).output();
+    let imported = text_of(&imported.expect("the tool starts"));
+    assert_eq!(single.client().call(&["GET", &leaves]).flat(), "old", "{imported}");
+    single.kill();
     move_key(&cluster, &leaves, other, replica, "new");
 }
 

@@ -9,9 +9,8 @@ use holdfast_cluster::registry::Registry;
 use holdfast_cluster::slot_move::{MoveOutcome, move_outcome, voiding_change};
 use holdfast_ids::{Epoch, Lsn, NodeId, ShardId, SlotId, SlotRange};
 use holdfast_storage::log::AppendError;
-use holdfast_storage::transfer::{
-    LackingSlots, SlotOwner, TransferError, finish_missed_moves, finish_old_moves,
-};
+use holdfast_storage::missed_moves::{LackingSlots, finish_missed_moves};
+use holdfast_storage::transfer::{SlotOwner, TransferError, finish_old_moves};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -34,6 +33,8 @@ pub(super) const PAUSE_MS: u64 = 50;
 pub(super) const PATIENCE_MS: u64 = 3000;
 /// Pause between two checks while nothing has changed.
 const IDLE_MS: u64 = 60_000;
+/// Pause after old keys could not be set aside, because each try writes them all.
+const SET_ASIDE_AGAIN_MS: u64 = 10_000;
 
 /// For this time a decision of the metadata group shows that it works.
 const JUST_DECIDED_MS: u64 = 1000;
@@ -235,10 +236,11 @@ impl MoveContext {
             let slots = registry.moved(shard).filter(|slot| registry.has_moved_out(shard, *slot));
             let missed =
                 finish_missed_moves(store, slots, &|slot| self.registry().has_moved_out(shard, slot))?;
-            if !missed.is_empty() {
+            if let Some((slots, file)) = missed {
                 tracing::warn!(
-                    slots = SlotRange::list(missed),
-                    "these slots have moved to other shards while this node was out of sync: its old keys of them are dropped"
+                    slots = SlotRange::list(slots),
+                    file = %file.display(),
+                    "these slots have moved to other shards while this node was out of sync: its old keys of them are set aside"
                 );
             }
         }
@@ -268,6 +270,10 @@ impl MoveContext {
                                 "keys of slots that belong to another shard were dropped"
                             );
                         }
+                    }
+                    Ok(Err(error @ TransferError::SetAside(_))) => {
+                        tracing::error!(%error, "these slots cannot move back here until there is space");
+                        platform::sleep_ms(SET_ASIDE_AGAIN_MS).await;
                     }
                     Ok(Err(error)) => {
                         tracing::debug!(%error, "keys of slots that have moved are dropped later")

@@ -53,13 +53,11 @@ pub fn accept_loss(
     let nodes = node.cluster_nodes()?;
     let own = nodes.iter().find(|line| line.has("myself")).context("the node does not know itself")?;
     let master = nodes.iter().find(|line| Some(&line.id) == own.master.as_ref()).unwrap_or(own);
-    writeln!(
-        out,
-        "{} has the writes of slots {} up to {}.",
-        arguments.node,
-        master.slots.join(" "),
-        utc(newest_ms)
-    )?;
+    let (address, own_slots) = (&arguments.node, master.slots.join(" "));
+    match newest_ms {
+        0 => writeln!(out, "The log of {address} has no write of slots {own_slots}.")?,
+        _ => writeln!(out, "{address} has the writes of slots {own_slots} up to {}.", utc(newest_ms))?,
+    }
     let heard_ms = if master.id == own.id { None } else { last_heard_ms(&nodes, &master.id, login) };
     let (until_ms, what) = match heard_ms {
         Some(at_ms) => (at_ms, format!("{} was last heard at {}", master.address(), utc(at_ms))),
@@ -67,9 +65,13 @@ pub fn accept_loss(
     };
     // A node's clock may be ahead of another one's, and the last second is rounded.
     let seconds = until_ms.saturating_sub(newest_ms) / 1000 + 1;
+    let lost = match newest_ms {
+        0 => "it may be that ALL writes of these slots".to_owned(),
+        _ => format!("the writes of at most {seconds} s"),
+    };
     writeln!(
         out,
-        "{what}: the writes of at most {seconds} s are LOST. If a node that has them can still be started, start it instead."
+        "{what}: {lost} are LOST. If a node that has them can still be started, start it instead."
     )?;
     let slots = |name: &str| fields.get(name).filter(|slots| !slots.is_empty());
     if let Some(slots) = slots("moved_in_slots_not_received") {
@@ -82,8 +84,7 @@ pub fn accept_loss(
     if let Some(slots) = slots("moved_in_slots_without_keys") {
         writeln!(
             out,
-            "This node has no keys in slots {slots}, which have moved to this shard. If one of them came after {}, all its keys are LOST, too.",
-            utc(newest_ms)
+            "This node has no keys in slots {slots}, which have moved to this shard. If one of them came while the node was away, all its keys are LOST, too."
         )?;
     }
     confirm(arguments.yes, input, out)?;

@@ -13,7 +13,7 @@ use holdfast_replication::Handle;
 use holdfast_storage::log::OpenError;
 use holdfast_storage::log::reader::open_segments;
 use holdfast_storage::log::segment_scan::SegmentScan;
-use holdfast_storage::transfer::LackingSlots;
+use holdfast_storage::missed_moves::LackingSlots;
 
 use super::show::known_node;
 use crate::command_table::arguments::{integer, slot_number};
