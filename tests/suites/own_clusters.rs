@@ -13,6 +13,7 @@ mod cluster_recover;
 mod half_dead_machines;
 mod locks;
 mod pairs_of_failures;
+mod remedies;
 mod slow_machines;
 mod unclean_failover;
 mod users;

@@ -109,6 +109,11 @@ fn no_text_refers_to_a_document_that_is_not_here() {
 }
 
 #[test]
+fn every_remedy_names_its_test() {
+    expect_none(&documents::remedies_without_a_test(&FILES, &SOURCES));
+}
+
+#[test]
 fn every_file_says_what_it_is_for() {
     expect_none(&habits::files_without_a_head(&SOURCES));
 }

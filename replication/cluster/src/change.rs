@@ -537,7 +537,7 @@ impl fmt::Display for Refusal {
             ),
             Self::IdTaken => f.write_str(
                 "Another node of that cluster has the same id: one of the two runs on a copy of the other's directory. Start the copy with an empty \
-                 directory, or, if it has no keys, give it a new id with CLUSTER RESET HARD",
+                 directory",
             ),
             Self::NotJoined => f.write_str(
                 "The cluster has admitted this node, but sends it nothing: can its nodes reach this node's bus? It tries again",

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use holdfast_ids::{Epoch, NodeId, ShardId};
 
 use crate::asks::Ticket;
-use crate::change::Change;
+use crate::change::{Change, Refusal};
 use crate::durations::Durations;
 use crate::events::Event;
 use crate::failure_detector::Detector;
@@ -427,6 +427,11 @@ impl Cluster {
     }
 
     fn send_meets(&mut self, now_ms: u64, out: &mut Outputs) {
+        if self.is_copy {
+            // A copy has no links, so these would only run out of time, and the error would blame the network.
+            let refused = |target| Event::MeetFailed { target, refusal: Some(Refusal::IdTaken) };
+            out.events.extend(self.joining.end_meetings().map(refused));
+        }
         for (target, refusal) in self.joining.expired(now_ms, self.node_timeout_ms()) {
             out.events.push(Event::MeetFailed { target, refusal });
         }

@@ -161,6 +161,11 @@ impl Joining {
         over.chain(admission.map(|at| (at.target, Some(Refusal::NotJoined)))).collect()
     }
 
+    /// Removes all meetings, and returns their targets.
+    pub fn end_meetings(&mut self) -> impl Iterator<Item = Target> {
+        core::mem::take(&mut self.meetings).into_iter().map(|meeting| meeting.target)
+    }
+
     /// The connection to `target` failed. If another attempt would fail in the same way, this ends the
     /// meeting and returns the reason.
     pub fn on_unreached(&mut self, target: &Target, why: String, is_final: bool) -> Option<Refusal> {

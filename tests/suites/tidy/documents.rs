@@ -33,6 +33,46 @@ pub fn dead_links(files: &Files) -> Vec<Finding> {
     findings
 }
 
+/// Messages of failure-modes.md and procedures of operations.md that the list of remedies lacks, and lines of
+/// that list whose message or test is gone.
+pub fn remedies_without_a_test(files: &Files, sources: &[Source]) -> Vec<Finding> {
+    const LIST: &str = "tests/suites/remedies.txt";
+    let (messages, procedures) = ("docs/failure-modes.md", "docs/operations.md");
+    let rows = prose(files[messages]).filter_map(|(line, text)| {
+        let first = text.strip_prefix("| `")?.split(" | ").next()?.replace('`', "");
+        let needs_nothing = text.rsplit(" | ").next()?.to_lowercase().starts_with("nothing");
+        (!needs_nothing && first != "why").then_some((messages, line, first))
+    });
+    let sections = prose(files[procedures])
+        .filter_map(|(line, text)| Some((procedures, line, text.strip_prefix("### ")?.to_owned())));
+    let remedies: Vec<_> = rows.chain(sections).collect();
+    let listed =
+        files[LIST].lines().enumerate().filter_map(|(at, line)| Some((at + 1, line.split_once(" | ")?)));
+    let listed: Vec<_> = listed.collect();
+    let mut findings = Vec::new();
+    for (path, line, remedy) in &remedies {
+        if !listed.iter().any(|(_, (begins, _))| remedy.starts_with(begins)) {
+            findings.push(Finding::new(
+                path,
+                *line,
+                format!("carry this remedy out in a test, and name it in {LIST}"),
+            ));
+        }
+    }
+    for (line, (begins, tests)) in listed {
+        if !remedies.iter().any(|(.., remedy)| remedy.starts_with(begins)) {
+            findings.push(Finding::new(LIST, line, "no remedy begins like this".to_owned()));
+        }
+        for test in tests.split(' ').take_while(|test| *test != "NO") {
+            let function = format!("fn {test}(");
+            if !sources.iter().any(|source| source.text.contains(&function)) {
+                findings.push(Finding::new(LIST, line, format!("there is no test {test}")));
+            }
+        }
+    }
+    findings
+}
+
 /// The lines outside of code blocks, with their numbers.
 fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut is_code = false;
