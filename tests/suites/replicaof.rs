@@ -234,7 +234,8 @@ fn a_master_that_starts_on_an_older_directory_does_not_mix_its_records_with_thos
     std::fs::remove_dir_all(one.directory()).expect("it can be removed");
     std::fs::rename(older, one.directory()).expect("it can be moved");
     one.start();
-    // The first record is as long as the one that only the replica has, so that the logs seem to fit together.
+    // The first record is as long as the one that only the replica has, so that the logs seem to fit
+    // together.
     for key in ["c", "d"] {
         assert!(call(&one, &["SET", key, "1"]).is_ok());
     }

@@ -428,7 +428,8 @@ impl Cluster {
 
     fn send_meets(&mut self, now_ms: u64, out: &mut Outputs) {
         if self.is_copy {
-            // A copy has no links, so these would only run out of time, and the error would blame the network.
+            // A copy has no links, so these would only run out of time, and the error would blame the
+            // network.
             let refused = |target| Event::MeetFailed { target, refusal: Some(Refusal::IdTaken) };
             out.events.extend(self.joining.end_meetings().map(refused));
         }
