@@ -503,8 +503,8 @@ impl OutgoingMove<'_> {
         loop {
             match Message::decode(&self.receive().await?)? {
                 Message::Ready { number, target } if number == closing => return Ok(target),
-                // This answers an earlier attempt, which was given up.
-                Message::Ready { .. } => {}
+                // This answers an earlier attempt, which was given up. Or the target is busy.
+                Message::Ready { .. } | Message::Waiting => {}
                 _ => return Err(PeerError::UnexpectedMessage("it is not the answer to the last one").into()),
             }
         }
@@ -521,7 +521,7 @@ impl OutgoingMove<'_> {
                 Message::Taken { number } if number == self.marks => {
                     return Ok(platform::now_ms().saturating_sub(began_ms));
                 }
-                Message::Ready { .. } => {}
+                Message::Ready { .. } | Message::Waiting => {}
                 _ => return Err(PeerError::UnexpectedMessage("it is not the answer to the last one").into()),
             }
         }

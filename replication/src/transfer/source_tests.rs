@@ -39,6 +39,7 @@ async fn take_all(listener: TcpListener, round_trip_ms: u64) {
             _ => continue,
         };
         platform::sleep_ms(round_trip_ms).await;
+        writer.send(&Message::Waiting.encode().unwrap()).await.unwrap();
         writer.send(&Message::Taken { number }.encode().unwrap()).await.unwrap();
     }
 }

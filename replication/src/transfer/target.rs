@@ -277,6 +277,7 @@ impl IncomingMove<'_> {
             (self.context.mastership.clone(), self.context.group_state.clone());
         let mut cancellations = self.cancellations.clone();
         let mut silence = SilenceLimit::new(self.context.node_timeout_ms * TIMEOUTS_OF_SILENCE);
+        let mut said_ms = platform::now_ms();
         loop {
             let registry = group_state.borrow_and_update().registry.clone();
             if self.agreed.is_some()
@@ -308,7 +309,11 @@ impl IncomingMove<'_> {
                 },
             };
             match self.write(body).await? {
-                AfterWrite::Nothing => {}
+                AfterWrite::Nothing if platform::now_ms() < said_ms + self.context.node_timeout_ms / 4 => {
+                    continue;
+                }
+                // The source may wait for a mark that has thousands of images before it.
+                AfterWrite::Nothing => writer.send(&Message::Waiting.encode()?).await?,
                 AfterWrite::Mark { number, durable } => {
                     let end = self.end_of_log();
                     self.wait_for_commit(end).await?;
@@ -331,6 +336,7 @@ impl IncomingMove<'_> {
                     writer.send(&Message::Ready { number, target: own.1 }.encode()?).await?;
                 }
             }
+            said_ms = platform::now_ms();
         }
     }
 

@@ -57,6 +57,11 @@ async fn clients_wait_here_for_the_decision_once_the_source_knows_that_everythin
         let (stream, _) = listener.accept().await.unwrap();
         let accepted = hello::accept(stream.into_split(), &Identity::new(node(1), "secret"), "").await;
         let BusConnection { mut reader, mut writer, .. } = accepted.unwrap();
+        // A target that is still taking what came before says so, or the source would give it up.
+        reader.next().await.unwrap();
+        platform::sleep_ms(context.node_timeout_ms / 4 + 1).await;
+        writer.send(&Message::Records { records: Vec::new() }.encode().unwrap()).await.unwrap();
+        assert!(matches!(Message::decode(&reader.next().await.unwrap().unwrap()), Ok(Message::Waiting)));
         writer.send(&Message::Last { number: 1, tokens: Vec::new() }.encode().unwrap()).await.unwrap();
         while !matches!(Message::decode(&reader.next().await.unwrap().unwrap()), Ok(Message::Ready { .. })) {}
         platform::sleep_ms(2 * UNCOMMITTED_MS_MAX).await;

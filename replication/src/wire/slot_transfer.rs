@@ -5,6 +5,7 @@
 //! source → target     Offer, Image…, Records… with a Mark now and then; Near, then Last when the slots are closed
 //!                     Records again if the slots were reopened
 //! target → source     Accepted, Taken for each mark, Ready for each Last; or Refused, which ends the move
+//!                     Waiting now and then while it takes images and records
 //! either one          Cancelled, which ends the move, too
 //!
 //! any node → source   Ask: move these slots to that node
