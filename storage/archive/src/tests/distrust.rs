@@ -495,3 +495,16 @@ fn a_master_that_goes_on_from_an_older_index_remembers_that_the_newest_is_garble
     shard.repair();
     assert!(is_verified(&objects));
 }
+
+#[test]
+fn todays_users_do_not_stand_in_for_older_ones_of_which_no_trace_is_left() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut shard = Shard::open(directory.path(), &objects);
+    shard.push("list");
+    let at_ms = set_user(&mut shard, "ada");
+    ["/setup/", "/complete/"].iter().for_each(|part| objects.delete(&first_named(&objects, part)).unwrap());
+    shard.uploader = Uploader::new(objects.clone());
+    set_user(&mut shard, "bob");
+    let id = shard.uploader.progress.stretch.unwrap();
+    assert!(setup::at(&*objects, id, Some(at_ms)).is_err() && setup::at(&*objects, id, None).is_ok());
+}

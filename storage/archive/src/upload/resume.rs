@@ -122,6 +122,7 @@ pub(super) fn begin(
         has_news: true,
         setup: None,
         next_setup_ms: 0,
+        was_undescribed: is_new && continued.is_some(),
         needs_index: false,
         doubt: None,
         shards: BTreeSet::new(),

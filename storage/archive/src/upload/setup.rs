@@ -50,7 +50,9 @@ impl Step<'_> {
         let name = match newest {
             Some(newest) if is_recent(newest) && stored.as_ref() == Some(&**wanted) => newest,
             _ => {
-                let number = newest.map_or(0, |newest| newest.number.saturating_add(1));
+                // The number 0 would count for all older moments, too.
+                let number =
+                    newest.map_or(leading.was_undescribed.into(), |newest| newest.number.saturating_add(1));
                 let name = SetupName { number, at_ms: clock::wall_clock_ms() };
                 let object = id.name(Object::Setup(name));
                 self.put(&object, contents::encode(&object, &**wanted))?;

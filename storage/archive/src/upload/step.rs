@@ -94,6 +94,8 @@ pub(super) struct Leading {
     pub(super) setup: Option<Arc<Setup>>,
     /// When a changed setup may be written, monotonic clock, ms. With 0 the stored one is checked at once.
     pub(super) next_setup_ms: u64,
+    /// The stretch had lost its object `complete`, so it may have had setups of which nothing is known.
+    pub(super) was_undescribed: bool,
     /// The index does not give the newest moment any more, and has lost the rows whose images are missing.
     pub(super) needs_index: bool,
     /// Why the storage may lack something. A check is to find out.
