@@ -170,6 +170,28 @@ async fn a_member_that_joins_late_publishes_no_registry_of_the_past() {
     assert!(first.nodes.contains_key(&two.id()), "it has published version {}", first.version);
 }
 
+/// A registry of the past lacks the node, which would conclude that it was forgotten.
+#[tokio::test(flavor = "current_thread")]
+async fn a_member_that_is_stopped_while_it_joins_starts_with_no_registry_of_the_past() {
+    let (one, two) = (fresh(1).await, fresh(2).await);
+    one.found_cluster().await;
+    for _ in 0..100 {
+        one.bump().await.unwrap();
+    }
+    two.group.join(identity(2), CLUSTER, &[]).await.unwrap();
+    let (leader, run) = (one.group.run().unwrap(), two.group.run().unwrap());
+    let (mut entries, vote) = (leader.store.entries(), leader.store.vote().unwrap());
+    let leader_commit = entries.last().map(|entry| entry.log_id);
+    entries.truncate(64);
+    run.note_committed(leader_commit);
+    let request = openraft::raft::AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit };
+    run.raft.append_entries(request).await.unwrap();
+    wait_until("it has applied the first entries", async || applied(&two) == 63).await;
+    drop(run);
+    let two = two.stop().await.open().await;
+    assert!(!two.registry().is_founded(), "it goes by version {}", two.registry().version);
+}
+
 #[tokio::test(flavor = "current_thread")]
 async fn a_change_that_is_proposed_again_while_it_is_under_way_gets_one_entry() {
     let one = fresh(1).await;

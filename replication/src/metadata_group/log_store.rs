@@ -142,6 +142,8 @@ struct State {
     vote: Option<Vote<u64>>,
     purged: Option<LogId<u64>>,
     committed: Option<LogId<u64>>,
+    /// `committed` stays as it is until the entry with this index is committed. Not stored.
+    skips_until: u64,
     snapshot: Option<StoredSnapshot>,
     entries: BTreeMap<u64, Entry>,
     /// `None` as soon as Raft has brought as much.
@@ -464,6 +466,11 @@ impl LogStore {
         if steps >= FED_STEPS_MAX { self.rewrite().await } else { Ok(()) }
     }
 
+    /// Notes no commit before that of the entry with this index, so that no start goes by a registry of the past.
+    pub fn skip_until(&self, index: u64) {
+        self.inner.state.lock().skips_until = index;
+    }
+
     /// The times of this log's disk.
     pub fn disk(&self) -> &DiskTime {
         &self.inner.disk
@@ -629,6 +636,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId<u64>>) -> Result<(), StorageError<u64>> {
+        if committed.is_some_and(|committed| committed.index < self.inner.state.lock().skips_until) {
+            return Ok(());
+        }
         if self.inner.disk.is_slow() {
             // The log's thread would sync it, and the next entry would wait for that. It goes with that entry.
             self.inner.state.lock().apply(Record::Committed(committed));

@@ -162,6 +162,7 @@ impl Run {
         let own = self.raft.metrics().borrow().last_log_index.unwrap_or(0);
         if let Some(committed) = committed.filter(|committed| committed.index > own + ENTRIES_AT_ONCE / 2) {
             self.publisher.skip_until(committed.index);
+            self.store.skip_until(committed.index);
         }
     }
 
