@@ -585,8 +585,9 @@ impl OutgoingMove<'_> {
 
     /// The target's next message. A refusal is an error.
     async fn receive(&mut self) -> Result<bytes::Bytes, SourceError> {
-        // The target may have to wait for a sync that is under way, and then for its own.
-        let slow_ms = 3 * self.context.member.store.log().slow_sync_ms();
+        // The target may have to wait for a sync that is under way, and then for its own. At the end of a
+        // segment each of them covers two files and their directory.
+        let slow_ms = 6 * self.context.member.store.log().slow_sync_ms();
         let body = next_body(&mut self.reader, self.context.node_timeout_ms + slow_ms).await?;
         match Message::decode(&body)? {
             Message::Refused { reason } => Err(PeerError::Refused(reason).into()),

@@ -117,6 +117,8 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         "the new node must run, and have the same login in its own files (requirepass, or a `user` line)",
     )?;
     let id: String = new.call(&["CLUSTER", "MYID"])?;
+    // What follows waits for its disk, and for the metadata group.
+    new.set_answer_timeout(JOIN_TIMEOUT)?;
     let mut known = connect(cluster)?;
     let is_member = |known: &mut NodeClient| -> Result<bool> {
         let nodes = known.cluster_nodes()?;
