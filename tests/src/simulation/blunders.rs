@@ -108,6 +108,8 @@ impl Simulation {
         while self.unanswered.get() > 0 {
             self.step();
         }
+        // The operator may have given up on a command that a slow cluster still carries out.
+        self.run_for(self.conditions.proposal_time());
         // A node that has just started still knows an older cluster.
         self.run_for(CAUGHT_UP_AFTER);
         self.restore_membership(patience)?;

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+/// `cluster-node-timeout` under slow conditions: the default.
+pub const SLOW_NODE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The longest sync, round trip and pause that a run may get, ms.
 const SYNC_MS_MAX: u64 = 2000;
 const ROUND_TRIP_MS_MAX: u64 = 150;
@@ -39,6 +41,12 @@ impl Conditions {
     /// Whether disks, links or processors are slow.
     pub fn are_slow(self) -> bool {
         !(self.sync + self.round_trip + self.pause).is_zero()
+    }
+
+    /// For how long a slow node may work on a change: it has a node timeout and eight syncs to find a leader,
+    /// and as long again for the commit.
+    pub fn proposal_time(self) -> Duration {
+        if self.are_slow() { 2 * (SLOW_NODE_TIMEOUT + 8 * self.sync) } else { Duration::ZERO }
     }
 
     /// The time for something that may take `fast` on a fast machine, and needs several decisions of the

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::applications::Application;
 use super::archive::Archive;
-use super::conditions::Conditions;
+use super::conditions::{Conditions, SLOW_NODE_TIMEOUT};
 use super::faults::plan;
 use super::layout::{Layout, NODES};
 use super::load::Shape;
@@ -18,8 +18,6 @@ const SETTLING: Duration = Duration::from_secs(8);
 const ROUNDS: usize = 5;
 /// The same under slow conditions, where a round takes much more simulated time.
 const SLOW_ROUNDS: usize = 2;
-/// `cluster-node-timeout` under slow conditions: the default.
-const SLOW_NODE_TIMEOUT_MS: &str = "4000";
 
 /// The result of a run.
 #[derive(Clone, Debug)]
@@ -71,7 +69,8 @@ impl Simulation {
     /// As [`Self::begin`]. The cluster makes its history while it settles, and becomes slow afterwards.
     fn begin_under(&mut self, conditions: Conditions) -> Result<(), String> {
         if conditions.are_slow() {
-            self.nodes.iter().for_each(|node| node.add_option("cluster-node-timeout", SLOW_NODE_TIMEOUT_MS));
+            let timeout_ms = SLOW_NODE_TIMEOUT.as_millis().to_string();
+            self.nodes.iter().for_each(|node| node.add_option("cluster-node-timeout", &timeout_ms));
         }
         self.start_all();
         self.form();
@@ -114,7 +113,7 @@ impl Simulation {
         let applications = Application::pick_two(&mut self.rng);
         let mut shape = Shape { padding, applications, ..Shape::default() };
         if conditions.are_slow() {
-            // As many operations as in a fast run, over its longer time.
+            // Such a run lasts longer, and a write may wait for syncs.
             (shape.pause_ms, shape.patience) = (5 * shape.pause_ms, shape.patience + 2 * conditions.sync);
         }
         let load = self.start_load(shape);
