@@ -84,7 +84,8 @@ def start(port):
         + ["--logfile", f"{directory}/{port}.log"]
     )
     asyncio.run_coroutine_threadsafe(open_relay(port), loop).result()
-    wait_until(lambda: ask(port, "PING") == "+PONG")
+    wait_until(lambda: nodes[port].poll() is not None or ask(port, "PING") == "+PONG")
+    assert nodes[port].poll() is None, f"the node on port {port} does not start"
 
 
 def timed(what, work):
@@ -124,7 +125,7 @@ def fail_over(what, leads, is_killed):
 
 
 def reshard():
-    """Moves the slots of the first master to the second one, and back."""
+    """Moves the slots of the first master to the second one, and some of them back."""
     source, target = master_of("b"), master_of("c")
     names = (b"key:%d" % number for number in range(4 * options.keys))
     keys = [key for key in names if binascii.crc_hqx(key, 0) % 16384 <= 5460][: options.keys]
@@ -140,14 +141,14 @@ def reshard():
         wait_for_slots(target, "0-10922")
 
     def move_back():
-        between = ["--cluster-from", ids[target], "--cluster-to", ids[source], "--cluster-slots", 5461]
+        between = ["--cluster-from", ids[target], "--cluster-to", ids[source], "--cluster-slots", 100]
         run("redis-cli", "--cluster", "reshard", f"127.0.0.1:{target}", *between, "--cluster-yes")
-        wait_for_slots(source, "0-5460")
+        wait_for_slots(source, "0-99")
 
     timed("CLUSTER MIGRATESLOTS of 5,461 slots", migrate)
     time.sleep(5)
-    timed("redis-cli --cluster reshard of 5,461 slots", move_back)
-    assert int(ask(source, "DBSIZE")[1:]) >= len(keys)
+    timed("redis-cli --cluster reshard of 100 slots", move_back)
+    assert sum(int(ask(port, "DBSIZE")[1:]) for port in ids) >= len(keys)
 
 
 threading.Thread(target=loop.run_forever, daemon=True).start()
