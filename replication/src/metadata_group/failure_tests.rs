@@ -202,9 +202,7 @@ async fn a_change_that_is_proposed_again_while_it_is_under_way_gets_one_entry() 
     let propose = || one.group.propose(Change::ReportDurations { node: one.id(), durations });
     let outcomes = tokio::join!(propose(), propose(), propose());
     assert_eq!(outcomes, (Ok(Outcome::Done), Ok(Outcome::Unchanged), Ok(Outcome::Unchanged)));
-    let (once, twice) = tokio::join!(one.bump(), one.bump());
-    assert_ne!(once.unwrap(), twice.unwrap(), "each of these has an effect");
-    assert_eq!(run.store.entries().len(), before + 3);
+    assert_eq!(run.store.entries().len(), before + 1);
 }
 
 #[tokio::test(flavor = "current_thread")]

@@ -57,7 +57,10 @@ pub async fn propose(run: &Run, change: Change) -> Result<Outcome, ProposalError
             Attempt::Again | Attempt::Unreached if platform::now_ms() >= give_up_ms => {
                 return Err(ProposalError::NoLeader);
             }
-            Attempt::Again | Attempt::Unreached => platform::sleep_ms(PAUSE_MS).await,
+            // Each attempt connects to every voter, and on slow disks an election takes many seconds.
+            Attempt::Again | Attempt::Unreached => {
+                platform::sleep_ms(PAUSE_MS + run.store.disk().sync_ms() / 4).await;
+            }
         }
     }
 }
