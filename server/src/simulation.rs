@@ -111,7 +111,7 @@ async fn archive(node: Arc<Node>, objects: Arc<dyn Objects>) {
     let (mut uploader, mut report) =
         (Uploader::new(objects), Report { has_begun: true, ..Report::default() });
     let settings =
-        Settings { delay_ms: 300, index_bytes: 8 << 20, is_backup: false, keep_ms: None, reading: 1 };
+        Settings { delay_ms: 300, index_bytes: 4 << 20, is_backup: false, keep_ms: None, reading: 1 };
     let mut config = (**node.config.snapshot()).clone();
     (config.archive, config.archive_delay) = ("simulated".to_owned(), 1);
     loop {

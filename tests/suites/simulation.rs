@@ -22,6 +22,9 @@ const RANDOM_FAULTS: &str = "random-faults";
 /// The first seed of an ordinary run, and its number of seeds.
 const FIRST_SEED: u64 = 1;
 const SEEDS: u64 = 40;
+/// Each change of the code changes what a seed does. So an ordinary run goes on until all that it counts has
+/// happened, with at most this many seeds.
+const SEEDS_MAX: u64 = 80;
 /// Number of seeds for each scene while no rule is broken.
 const KEPT_SEEDS: u64 = 2;
 
@@ -107,11 +110,15 @@ fn random_faults_lose_no_acknowledged_write() {
     let started = Instant::now();
     let (count, failures) = (AtomicU64::new(0), Mutex::new(Vec::new()));
     let coverage = Mutex::new(Coverage::default());
+    let has_run = AtomicU64::new(0);
+    let needs_more =
+        |seed| is_usual && seed < first + SEEDS_MAX && !coverage.lock().unwrap().missing().is_empty();
     let run_seeds = |_: &()| {
         while budget.is_none_or(|budget| started.elapsed() < budget)
             && let seed = first + count.fetch_add(1, Ordering::Relaxed)
-            && seed < first.saturating_add(rounds)
+            && (seed < first.saturating_add(rounds) || needs_more(seed))
         {
+            has_run.fetch_add(1, Ordering::Relaxed);
             let ended = run(&directory(), RANDOM_FAULTS, seed);
             coverage.lock().unwrap().merge(&ended.coverage);
             match ended.failure {
@@ -129,7 +136,7 @@ fn random_faults_lose_no_acknowledged_write() {
     };
     run_in_parallel(&vec![(); parallel_runs()], run_seeds);
     let (failures, coverage) = (failures.into_inner().unwrap(), coverage.into_inner().unwrap());
-    let count = count.into_inner().min(rounds);
+    let count = has_run.into_inner();
     println!("{}", coverage.table());
     println!("{count} seeds from {first} on in {:?}, {} failed", started.elapsed(), failures.len());
     assert!(failures.is_empty(), "seeds that fail: {failures:?}");

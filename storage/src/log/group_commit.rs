@@ -154,7 +154,9 @@ mod simulated {
         log.write_pending();
         let positions = &log.positions;
         let target = positions.written_lsn();
-        let delay = if positions.durable_lsn() < target { log.sync_delay() } else { Duration::ZERO };
+        let disk = crate::platform::simulation::disk::of(&log.directory);
+        let more = disk.map_or(Duration::ZERO, |disk| disk.background_delay(&log.directory));
+        let delay = if positions.durable_lsn() < target { log.sync_delay() + more } else { Duration::ZERO };
         (target, positions.era(), delay)
     }
 

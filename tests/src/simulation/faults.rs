@@ -171,6 +171,8 @@ pub struct Planned {
     pub end: Duration,
 }
 
+/// Number of kinds of faults. Those that are to be frequent count several times.
+const KINDS: u64 = 42;
 /// The error of syncs that fail: EIO.
 const SYNC_ERROR: i32 = 5;
 /// Average time between two lost messages of a node that flickers, in ms.
@@ -196,11 +198,17 @@ fn may_overlap(one: &Fault, other: &Fault, layout: Layout) -> bool {
     !(is_loss(one) && is_loss(other)) && (!one.is_act() && !other.is_act() || hit.is_disjoint(&also_hit))
 }
 
-/// Plans a round of one or two faults.
-pub fn plan(rng: &mut fastrand::Rng, layout: Layout, shards: &[(usize, Vec<usize>)]) -> Vec<Planned> {
+/// Plans a round of one or two faults. With `turn`, the kinds of the first fault come one after the other.
+pub fn plan(
+    rng: &mut fastrand::Rng,
+    layout: Layout,
+    shards: &[(usize, Vec<usize>)],
+    mut turn: Option<u64>,
+) -> Vec<Planned> {
     let mut planned: Vec<Planned> = Vec::new();
     for _ in 0..rng.usize(1..=2) {
-        let fault = pick(rng, layout, shards);
+        let kind = turn.take().unwrap_or_else(|| rng.u64(..)) % KINDS;
+        let fault = pick(rng, kind, layout, shards);
         if planned.iter().any(|other| !may_overlap(&other.fault, &fault, layout)) {
             continue;
         }
@@ -234,7 +242,7 @@ pub fn plan(rng: &mut fastrand::Rng, layout: Layout, shards: &[(usize, Vec<usize
     planned
 }
 
-fn pick(rng: &mut fastrand::Rng, layout: Layout, shards: &[(usize, Vec<usize>)]) -> Fault {
+fn pick(rng: &mut fastrand::Rng, kind: u64, layout: Layout, shards: &[(usize, Vec<usize>)]) -> Fault {
     let (master, replicas) = &shards[rng.usize(..shards.len())];
     let replica = replicas.first().copied().unwrap_or(*master);
     let any = rng.usize(..NODES);
@@ -244,7 +252,7 @@ fn pick(rng: &mut fastrand::Rng, layout: Layout, shards: &[(usize, Vec<usize>)])
         let second = (0..NODES).filter(|node| !first.contains(node)).collect();
         (first, second)
     };
-    match rng.u32(..42) {
+    match kind {
         25 | 26 => Fault::Copy(mostly_master, Original::pick(rng)),
         27 | 28 => {
             let stopped = match rng.u32(..3) {

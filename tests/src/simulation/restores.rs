@@ -169,7 +169,12 @@ impl Simulation {
                 self.coverage.add("moments-refused", 1);
                 return Ok(());
             }
-            Err(_) if archive.intrusion == Some(Intrusion::Deletion) => {
+            // An old moment may be deleted, or have two histories. The newest one never is refused.
+            Err(error)
+                if archive.intrusion.is_some_and(|kind| {
+                    kind == Intrusion::Deletion || matches!(error, PlanError::Forked(_))
+                }) =>
+            {
                 self.coverage.add("moments-refused", 1);
                 return Ok(());
             }

@@ -38,6 +38,8 @@ type Job = Pin<Box<dyn Future<Output = ()>>>;
 
 /// A cluster in a simulated world.
 pub struct Simulation {
+    /// What everything follows from.
+    pub seed: u64,
     /// How the nodes are spread over shards and machines.
     pub layout: Layout,
     /// How slow disks, links and processors are.
@@ -123,6 +125,7 @@ impl Simulation {
         let without_power = BTreeSet::new();
         let (_log, _installed) = (log, installed);
         Self {
+            seed,
             layout,
             conditions: Conditions::default(),
             nodes,

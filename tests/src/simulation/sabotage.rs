@@ -73,5 +73,5 @@ pub const ALL: [Sabotage; 46] = [
     broken(Switch::UncommittedArchived, Scene::ArchivedFailover, 12, Finding::Archive),
     broken(Switch::OlderEpochArchived, Scene::ArchivedLoss, 12, Finding::Archive),
     broken(Switch::MovedSlotNotRestored, Scene::ArchivedMoves, 12, Finding::Archive),
-    broken(Switch::NeededImagesDeleted, Scene::ArchivedFailover, 6, Finding::Archive),
+    broken(Switch::NeededImagesDeleted, Scene::ArchivedFailover, 12, Finding::Archive),
 ];

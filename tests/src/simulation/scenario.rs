@@ -120,12 +120,14 @@ impl Simulation {
         if conditions.are_slow() {
             self.lose_a_master()?;
         }
-        for _ in 0..if conditions.are_slow() { SLOW_ROUNDS } else { ROUNDS } {
+        for number in 0..if conditions.are_slow() { SLOW_ROUNDS } else { ROUNDS } {
             let shards = self.shards();
             if shards.is_empty() {
                 return Err("no node reports a master".into());
             }
-            let round = plan(&mut self.rng, self.layout, &shards);
+            // So the seeds of an ordinary run have every kind of fault.
+            let turn = (number == 0).then_some(self.seed);
+            let round = plan(&mut self.rng, self.layout, &shards, turn);
             note(format_args!("ROUND {round:?}"));
             self.run_fault_round(&round)?;
             self.check_available()?;

@@ -128,6 +128,11 @@ impl Disk {
         self.state.lock().faults_of(path).map_or(Duration::ZERO, |faults| faults.sync_delay)
     }
 
+    /// See [`Faults::background_delay`].
+    pub fn background_delay(&self, path: &Path) -> Duration {
+        self.state.lock().faults_of(path).map_or(Duration::ZERO, |faults| faults.background_delay)
+    }
+
     /// Whether syncs of the file do not end.
     pub fn hangs(&self, path: &Path) -> bool {
         self.state.lock().faults_of(path).is_some_and(|faults| faults.hangs)

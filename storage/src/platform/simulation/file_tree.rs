@@ -22,6 +22,8 @@ pub struct Faults {
     pub sync_error: Option<i32>,
     /// How long a sync of the log takes, in simulated time.
     pub sync_delay: Duration,
+    /// The syncs of the log's own thread take this much longer. Those that a caller makes itself do not.
+    pub background_delay: Duration,
     /// Syncs of the log do not end as long as this is set.
     pub hangs: bool,
     /// The disk is full after this many more bytes.

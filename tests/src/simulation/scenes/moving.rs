@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use holdfast_ids::SlotId;
+use holdfast_storage::platform::simulation::disk::Faults;
 use holdfast_storage::slots::MoveState;
 
 use super::super::applications::Application;
-use super::super::faults::Fault;
 use super::super::layout::NODES;
 use super::super::load::Load;
 use super::super::run::Simulation;
@@ -65,11 +65,16 @@ impl Simulation {
     pub(super) fn delay_change_of_owner(&mut self, (from, replica): (usize, usize), to: usize) {
         self.move_until(from, to, MoveState::ArrivedUndecided);
         self.set_held_between(from, LEADER, true);
+        // It gets the target's answer. Then the other voters must not pass its request on, either.
+        self.run_for(Duration::from_millis(20));
+        let others: Vec<usize> = (0..NODES).filter(|node| ![from, LEADER].contains(node)).collect();
+        others.iter().for_each(|node| self.set_held_between(from, *node, true));
         self.send_without_waiting(replica, "CLUSTER FAILOVER FORCE");
-        // A request to the leader is given up after two seconds.
+        // The request is given up when each voter has had half a second.
         self.run_until_traced(", no longer by ", Duration::from_millis(1500));
-        self.run_for(Duration::from_millis(300));
-        self.set_held_between(from, LEADER, false);
+        let millis = self.rng.u64(200..700);
+        self.run_for(Duration::from_millis(millis));
+        others.iter().chain([&LEADER]).for_each(|node| self.set_held_between(from, *node, false));
         self.run_for(Duration::from_millis(3000));
     }
 
@@ -114,7 +119,8 @@ impl Simulation {
         self.run_for(Duration::from_millis(5000));
         // From here on the logs are synced only where a node waits for that.
         for node in 0..NODES {
-            self.set_fault(&Fault::SlowSync(node, Duration::from_secs(10)), true);
+            let faults = Faults { background_delay: Duration::from_secs(10), ..Faults::default() };
+            self.set_disk_faults(node, Some(faults));
         }
         let slots = self.used_slots(from);
         self.begin_move(from, to, &slots);
@@ -123,7 +129,7 @@ impl Simulation {
         machines.iter().for_each(|machine| self.cut_power(*machine));
         self.run_for(Duration::from_millis(200));
         for node in 0..NODES {
-            self.set_fault(&Fault::SlowSync(node, Duration::ZERO), false);
+            self.set_disk_faults(node, None);
         }
         machines.into_iter().for_each(|machine| self.restart_machine(machine));
         Ok(())
