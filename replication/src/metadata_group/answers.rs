@@ -80,7 +80,8 @@ async fn answer_in(run: &Run, question: Question) -> Answer {
         }
         Question::MayStand => {
             let lives = run.leader_watch.may_have_leader(&run.raft.metrics().borrow(), run.settings);
-            // While the disk is busy, a leader's entries or another candidate's vote may be on their way to it.
+            // While the disk is busy, a leader's entries or another candidate's vote may be on their way to
+            // it.
             Answer::MayStand(!lives && !run.store.disk().is_busy() || run.has_hanging_disk())
         }
         Question::NewestRules => Answer::NewestRules(NEWEST_RULES),

@@ -166,7 +166,8 @@ pub async fn follow(
         raft.runtime_config().heartbeat(may_lead);
         // Off while this node does not lead. Raft's own elections follow each other at once: on slow disks a
         // candidate would stand again before it has the votes. There they are off for a leader, too. It would
-        // stand as soon as it has stored its successor's vote, that one would do the same, and so on for ever.
+        // stand as soon as it has stored its successor's vote, that one would do the same, and so on for
+        // ever.
         raft.runtime_config().elect(leads && may_lead && !leader_watch.disk.is_slow());
         if leader_watch.may_have_leader(&now, settings) {
             candidate_ms = CANDIDATE_MS;

@@ -466,7 +466,8 @@ impl LogStore {
         if steps >= FED_STEPS_MAX { self.rewrite().await } else { Ok(()) }
     }
 
-    /// Notes no commit before that of the entry with this index, so that no start goes by a registry of the past.
+    /// Notes no commit before that of the entry with this index, so that no start goes by a registry of the
+    /// past.
     pub fn skip_until(&self, index: u64) {
         self.inner.state.lock().skips_until = index;
     }
@@ -640,7 +641,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(());
         }
         if self.inner.disk.is_slow() {
-            // The log's thread would sync it, and the next entry would wait for that. It goes with that entry.
+            // The log's thread would sync it, and the next entry would wait for that. It goes with that
+            // entry.
             self.inner.state.lock().apply(Record::Committed(committed));
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! Keeps the leader's queue of changes short. Raft syncs each change by itself, and sends nothing before its
-//! queue is empty. Nodes propose a change again every second until they see it. On a slow disk the queue would
-//! so grow faster than it is worked off.
+//! queue is empty. Nodes propose a change again every second until they see it. On a slow disk the queue
+//! would so grow faster than it is worked off.
 
 use holdfast_cluster::Change;
 use parking_lot::Mutex;
@@ -33,8 +33,8 @@ impl Default for WriteQueue {
 }
 
 impl WriteQueue {
-    /// Enters a change, and waits until an equal one before it is not under way any more. Returns the index of
-    /// that one if it was committed meanwhile.
+    /// Enters a change, and waits until an equal one before it is not under way any more. Returns the index
+    /// of that one if it was committed meanwhile.
     pub async fn enter(&self, change: &Change) -> (Place, Option<u64>) {
         let (place, committed) = watch::channel(None);
         let earlier = {

@@ -510,8 +510,8 @@ impl OutgoingMove<'_> {
         }
     }
 
-    /// Sends a mark, and waits until everything before it is committed at the target, or on its disk. Returns how
-    /// long that took, ms.
+    /// Sends a mark, and waits until everything before it is committed at the target, or on its disk. Returns
+    /// how long that took, ms.
     async fn send_mark(&mut self, message: impl FnOnce(u64) -> Message<'static>) -> Result<u64, SourceError> {
         let began_ms = platform::now_ms();
         self.marks += 1;

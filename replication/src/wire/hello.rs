@@ -45,8 +45,8 @@ use crate::wire::tls::{self, TlsReader, TlsWriter};
 pub const OLDEST_VERSION: u16 = 2;
 /// The newest version that this build speaks.
 pub const NEWEST_VERSION: u16 = 2;
-/// A hello that takes longer fails. It is long, because it includes the TLS handshake and several round trips,
-/// for each of which both processes have to get a processor.
+/// A hello that takes longer fails. It is long, because it includes the TLS handshake and several round
+/// trips, for each of which both processes have to get a processor.
 pub const HELLO_TIME_MS: u64 = 10_000;
 
 /// What to do about a refusal.

@@ -30,8 +30,8 @@ pub struct LogConfig {
     pub record_size: usize,
     /// Groups of records up to this many bytes are read, and sent to replicas, in one piece.
     pub group_size: usize,
-    /// After a slow sync the log is synced now and then even if it is idle, so that [`Log::slow_sync_ms`] stays
-    /// true.
+    /// After a slow sync the log is synced now and then even if it is idle, so that [`Log::slow_sync_ms`]
+    /// stays true.
     pub measures_slow_disk: bool,
 }
 

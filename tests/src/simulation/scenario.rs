@@ -86,8 +86,8 @@ impl Simulation {
         self.check_available()
     }
 
-    /// Kills a master, and starts it again only when its slots are served without it. The faults of a round end
-    /// sooner than a slow cluster can do that.
+    /// Kills a master, and starts it again only when its slots are served without it. The faults of a round
+    /// end sooner than a slow cluster can do that.
     fn lose_a_master(&mut self) -> Result<(), String> {
         let shards = self.shards();
         let (master, _) = *self.rng.choice(&shards).ok_or("no node reports a master")?;
