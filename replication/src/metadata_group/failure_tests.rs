@@ -193,6 +193,30 @@ async fn a_member_that_is_stopped_while_it_joins_starts_with_no_registry_of_the_
 }
 
 #[tokio::test(flavor = "current_thread")]
+async fn two_nodes_go_on_after_the_voter_was_stopped_while_it_gave_its_vote_to_the_other() {
+    use openraft::storage::RaftLogStorageExt;
+
+    let (one, two) = (fresh(1).await, fresh(2).await);
+    one.found_cluster().await;
+    two.join(&one).await;
+    let mut store = one.group.run().unwrap().store.clone();
+    one.group.stop().await;
+    let [from, to] = [&one, &two].map(|node| crate::wire::metadata::raft_id(node.id()));
+    let members = [(from, RaftMember::new(one.id())), (to, RaftMember::new(two.id()))];
+    for voters in [vec![[from].into(), [to].into()], vec![[to].into()]] {
+        let mut log_id = store.entries().last().unwrap().log_id;
+        log_id.index += 1;
+        let membership = openraft::Membership::new(voters, std::collections::BTreeMap::from(members.clone()));
+        let payload = openraft::EntryPayload::Membership(membership);
+        store.blocking_append([openraft::Entry { log_id, payload }]).await.unwrap();
+    }
+    drop(store);
+    let one = one.stop().await.open().await;
+    one.commit_change().await;
+    wait_until_equal(&[&one, &two]).await;
+}
+
+#[tokio::test(flavor = "current_thread")]
 async fn a_change_that_is_proposed_again_while_it_is_under_way_gets_one_entry() {
     let one = fresh(1).await;
     one.found_cluster().await;

@@ -5,8 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft::{ChangeMembers, Raft};
+use openraft::storage::RaftLogStorage;
+use openraft::{ChangeMembers, EntryPayload, Raft, StorageError, Vote};
 
+use super::log_store::LogStore;
 use super::member_progress::MemberProgress;
 use super::publisher::{Decided, GroupState, Publisher};
 use super::raft_state::Metrics;
@@ -96,6 +98,29 @@ fn next_step(
     let gone: BTreeSet<u64> =
         leaving.iter().filter(|&(&id, &(since, upto))| can_go(id, since, upto)).map(|(&id, _)| id).collect();
     (!gone.is_empty()).then_some(Step::Remove(gone))
+}
+
+/// Before Raft starts: drops the entry by which this node, as leader, gave up its own vote, unless that is
+/// known to be committed. If no other member has it, this node would neither stand for election nor vote for
+/// a shorter log, while the others may still need its vote. Nothing is lost: from that entry on, this node's
+/// copy has counted for no commit.
+///
+/// # Errors
+/// When the log cannot be written.
+pub async fn take_back_own_removal(store: &mut LogStore, me: u64) -> Result<(), StorageError<u64>> {
+    let in_snapshot = store.snapshot().and_then(|snapshot| snapshot.meta.last_log_id);
+    let (committed, entries) = (store.read_committed().await?.max(in_snapshot), store.entries());
+    let own = entries.iter().rev().take_while(|entry| entry.log_id.leader_id.node_id == me);
+    // One change of the membership is under way at a time, so all before the last one are committed.
+    let last_change =
+        own.filter(|entry| Some(entry.log_id) > committed).find_map(|entry| match &entry.payload {
+            EntryPayload::Membership(new) => Some((entry.log_id, new.voter_ids().any(|voter| voter == me))),
+            _ => None,
+        });
+    let (Some((removal, false)), Some(vote)) = (last_change, store.vote()) else { return Ok(()) };
+    // It must not go on as leader: it would write other entries with the same ids.
+    store.save_vote(&Vote { committed: false, ..vote }).await?;
+    store.truncate(removal).await
 }
 
 /// Keeps Raft's membership as the registry has it, while this node leads.

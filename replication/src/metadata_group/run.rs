@@ -84,6 +84,8 @@ impl Run {
         group_state: watch::Sender<GroupState>,
         settings: Settings,
     ) -> Result<Self, GroupError> {
+        let me = raft_id(identity.node);
+        membership::take_back_own_removal(&mut store.clone(), me).await.map_err(GroupError::raft)?;
         let publisher = Publisher::begin(identity.node, group_state, book.clone());
         let state_machine = StateMachine::new(store.clone(), publisher.clone()).map_err(GroupError::raft)?;
         let config = settings.raft_config(cluster)?;
@@ -98,7 +100,6 @@ impl Run {
             progress: progress.clone(),
         };
         let feed = Feed::begin(publisher.clone(), &store, &clients);
-        let me = raft_id(identity.node);
         let raft = Raft::new(me, Arc::new(config), clients.clone(), store.clone(), state_machine)
             .await
             .map_err(GroupError::raft)?;
