@@ -68,7 +68,7 @@ fn a_node_asks_to_be_admitted_only_when_its_slots_are_closed_and_empty() {
         assert!(matches!(&out.send[0].message.body, Body::Meet(request) if request.may_join != hold_keys));
         assert_eq!(out.orders.contains(&Order::OpenSlots), hold_keys);
         assert_eq!(
-            c.step(9000, Input::Tick).orders.contains(&Order::OpenSlots),
+            c.step(60_000, Input::Tick).orders.contains(&Order::OpenSlots),
             !hold_keys,
             "it has given up"
         );

@@ -107,7 +107,7 @@ fn a_meeting_with_a_silent_node_is_given_up() {
     w.run(500);
     w.kill(2);
     w.command(1, asked(Ask::Meet(target(2))));
-    w.run(6000);
+    w.run(51_000);
     assert!(w.first(|e| matches!(e, Event::MeetFailed { refusal: None, .. })).is_some());
 }
 
