@@ -108,8 +108,11 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
     };
     let catalog = archive.meant(own)?;
     let is_named = arguments.from.cluster.is_some() || own == Some(catalog.cluster);
+    // A target without an archive has no history of its own that could have been meant instead.
+    let is_harmless =
+        || arguments.into.as_ref().is_some_and(|into| into_cluster::has_no_archive(into, login));
     ensure!(
-        is_named || !arguments.replace || arguments.users || target == Some(catalog.cluster),
+        is_named || !arguments.replace || arguments.users || target == Some(catalog.cluster) || is_harmless(),
         "these are the data of the cluster {0}, and the target does not say that it is of that cluster. To replace its keys all the same, add --cluster {0}",
         catalog.cluster
     );

@@ -184,6 +184,8 @@ fn another_clusters_data_come_only_when_it_is_named_and_only_into_databases_that
     succeeded(&storage.line(&format!("backup {backups} --node {test}")));
     let foreign = storage.line(&format!("restore --archive {backups} --database 0 --replace --into {live}"));
     assert!(failed(&foreign).contains("--cluster"));
+    let (_scratch, beside) = storage.node("scratch", &[]);
+    succeeded(&storage.line(&format!("restore --archive {backups} --replace --into {beside}")));
     let to_directory = format!("restore --node {test} --dir {}/old", storage.root.path().display());
     assert!(succeeded(&storage.line(&to_directory)).contains("--databases 10"));
     let position = run(&mut staging.client(), &["HF.ARCHIVE POSITION"]).array();

@@ -86,11 +86,19 @@ struct Sender {
     refused: (u64, String),
 }
 
+fn position_at(address: &str, login: &Login) -> Option<Position> {
+    let (host, port) = parse_address(address).ok()?;
+    Position::ask(&mut NodeClient::connect(&host, port, login).ok()?, "POSITION").ok()
+}
+
 /// The cluster of this node, if the node says it.
 pub(super) fn cluster_at(address: &str, login: &Login) -> Option<ClusterId> {
-    let (host, port) = parse_address(address).ok()?;
-    let mut node = NodeClient::connect(&host, port, login).ok()?;
-    Position::ask(&mut node, "POSITION").ok()?.text("cluster").parse().ok()
+    position_at(address, login)?.text("cluster").parse().ok()
+}
+
+/// Whether this node says that it has no archive.
+pub(super) fn has_no_archive(address: &str, login: &Login) -> bool {
+    position_at(address, login).is_some_and(|position| position.text("url").is_empty())
 }
 
 /// Says that locks were left out, if any were.
