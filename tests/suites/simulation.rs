@@ -143,6 +143,12 @@ fn random_faults_lose_no_acknowledged_write() {
     assert!(!is_usual || coverage.missing().is_empty(), "never happened: {:?}", coverage.missing());
 }
 
+/// A slot leaves a shard just before that shard's archive begins anew, and the target's clock is ahead.
+#[test]
+fn a_slot_that_is_in_no_shard_at_a_time_is_not_restored_with_older_keys() {
+    assert_eq!(run(&directory(), RANDOM_FAULTS, 2309).failure, None);
+}
+
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     let runs: Vec<_> = ["once", "again"]

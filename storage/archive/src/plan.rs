@@ -53,6 +53,8 @@ pub struct Cut {
     pub index: Index,
     /// The log from there to the cut.
     pub log: Vec<Piece>,
+    /// For a time: the log behind the cut that another shard's clock may put before it.
+    pub later_log: Vec<Piece>,
     /// The cut.
     pub lsn: Lsn,
     /// The shard's newest epoch in the archive.
@@ -116,6 +118,13 @@ pub fn plan(catalog: &Catalog, moment: &Moment) -> Result<Vec<Cut>, PlanError> {
         cut.clock_went_back = at_ms.is_some_and(|at_ms| {
             stretch.pieces.iter().any(|piece| piece.first > lsn && piece.name.newest_ms < at_ms)
         });
+        if let Some(at_ms) = at_ms {
+            let later = &stretch.pieces[stretch.pieces.partition_point(|piece| piece.end <= lsn)..];
+            let is_near = |piece: &Piece| piece.name.newest_ms < at_ms.saturating_add(CLOCKS_DIFFER_MS_MAX);
+            // The first piece that ends later may begin in time.
+            let count = later.iter().position(|piece| !is_near(piece)).map_or(later.len(), |at| at + 1);
+            cut.later_log = later[..count].to_vec();
+        }
         cuts.push(cut);
     }
     Ok(cuts)
@@ -259,6 +268,7 @@ pub(crate) fn cut_from(
         stretch: stretch.id,
         index,
         log,
+        later_log: Vec::new(),
         lsn,
         newest_epoch,
         at_ms,

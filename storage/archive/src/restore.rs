@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use holdfast_ids::{DatabaseId, SLOT_COUNT, SlotId};
+use holdfast_ids::{DatabaseId, SLOT_COUNT, ShardId, SlotId};
 use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageDecoder};
 use holdfast_storage::log::{RecordKind, RecordView};
 use holdfast_storage::mutation::{Mutation, decode_body};
@@ -12,7 +12,7 @@ use holdfast_storage::platform::sabotage::{self, Switch};
 use holdfast_storage::slots::Slot;
 use holdfast_storage::types::ValueRef;
 use holdfast_storage::writers::WriterNumber;
-use holdfast_storage::{MoveNote, is_note};
+use holdfast_storage::{MOVING, MoveNote, is_note};
 
 use crate::catalog::Catalog;
 use crate::contents::{ImagePart, Index};
@@ -22,7 +22,7 @@ use crate::objects::Objects;
 use crate::plan::{Cut, cut_from};
 use crate::platform::ReadAhead;
 use crate::records::Records;
-use crate::stretch::Stretch;
+use crate::stretch::{CLOCKS_DIFFER_MS_MAX, Stretch};
 
 /// Data are assumed to take this many times as much memory as their images, or as their log.
 const MEMORY_PER_BYTE: u64 = 2;
@@ -174,15 +174,64 @@ pub fn restore(
             }
             if let Some((claim, keys)) = traced.into_claim()
                 && (!cut.is_gone || matches!(claim.0, Claim::Left | Claim::Leaving))
-                && claims.get(&slot).is_none_or(|best| claim > *best)
+                && claims.get(&slot).is_none_or(|(best, _)| claim > *best)
             {
-                claims.insert(slot, claim);
+                claims.insert(slot, (claim, cut.stretch.shard));
                 restored.slots.insert(slot, keys);
             }
         }
     }
     restored.on_their_way.retain(|slot| !claims.contains_key(slot));
+    // A shard whose archive has just begun anew lacks the keys of slots that left it shortly before. If the
+    // target's clock is ahead, they have not arrived there at its cut either. Keys with which the slot left
+    // another shard earlier are outdated then.
+    let is_young = |cut: &&Cut| {
+        !cut.index.owned.is_empty() && cut.index.began_ms.saturating_add(CLOCKS_DIFFER_MS_MAX) > cut.at_ms
+    };
+    let young: Vec<ShardId> = cuts.iter().filter(is_young).map(|cut| cut.stretch.shard).collect();
+    let is_in_doubt = |slot: &SlotId| {
+        claims.get(slot).is_none_or(|((claim, _), shard)| *claim <= Claim::Left && !young.contains(shard))
+    };
+    if slots.iter().any(is_in_doubt) {
+        let mut arriving = Vec::new();
+        for cut in cuts.iter().filter(|cut| young.iter().any(|shard| *shard != cut.stretch.shard)) {
+            // Damage behind the cut is no reason to refuse the moment.
+            if_sound(find_arrivals(objects, cut, &young, &mut arriving))?;
+        }
+        arriving.retain(|slot| slots.binary_search(slot).is_ok() && is_in_doubt(slot));
+        restored.on_their_way.extend(arriving);
+    }
     Ok(restored)
+}
+
+/// Adds the slots that begin to come from one of `sources` shortly after the cut to `found`.
+fn find_arrivals(
+    objects: &Arc<dyn Objects>,
+    cut: &Cut,
+    sources: &[ShardId],
+    found: &mut Vec<SlotId>,
+) -> Result<()> {
+    let (mut records, mut notes) = (Records::new(objects, cut.stretch, &cut.later_log), Slot::default());
+    while let Some(record) = records.take()? {
+        let header = record.header;
+        if record.lsn < cut.lsn
+            || header.kind != RecordKind::Mutations
+            || !WriterNumber::of(&header).is_move()
+        {
+            continue;
+        }
+        let read = decode_body(record.body, |mutation| {
+            if matches!(&mutation, Mutation::SetString { key, .. } if **key == *MOVING)
+                && notes.replay_mutation(DatabaseId::SYSTEM, &mutation).is_ok()
+                && let Some(MoveNote::In(from)) = MoveNote::of(notes.keyspace(DatabaseId::SYSTEM))
+                && sources.contains(&from)
+            {
+                found.push(header.slot);
+            }
+        });
+        read.map_err(|error| damaged(&records.object(), error))?;
+    }
+    Ok(())
 }
 
 /// These slots as one shard had them at its cut, whether it served them or not. They must be ascending.

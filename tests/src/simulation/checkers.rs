@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use holdfast_ids::{SLOT_COUNT, SlotId};
+use holdfast_storage::slots::MoveState;
 
 use super::applications::LOCK_MS;
 use super::findings::Finding;
@@ -125,6 +126,7 @@ impl Simulation {
         self.coverage.add("masters-periods", periods.count() as u64);
         // A lock that nobody has released would otherwise end between the two comparisons.
         self.run_for(Duration::from_millis(2 * LOCK_MS));
+        self.wait_for_moves()?;
         self.check_archive(load)?;
         let before = self.check_digests()?;
         self.check_full_replays()?;
@@ -148,6 +150,25 @@ impl Simulation {
             return Err(format!("digests after a restart of all: {after:?}, before: {before:?}"));
         }
         Ok(())
+    }
+
+    /// A move that slow disks have held up would change the digests while they are compared.
+    fn wait_for_moves(&mut self) -> Result<(), String> {
+        for _ in 0..120 {
+            let mut is_moving = false;
+            for store in self.nodes.iter().filter_map(|node| node.store()) {
+                for id in SlotId::all() {
+                    store
+                        .slots()
+                        .with_if_unlocked(id, |slot| is_moving |= slot.move_state() != MoveState::None);
+                }
+            }
+            if !is_moving {
+                return Ok(());
+            }
+            self.run_for(Duration::from_secs(2));
+        }
+        Err("a move of slots does not end".into())
     }
 
     /// Waits until every replica has the same digest as its master. Returns the digests of the shards,
