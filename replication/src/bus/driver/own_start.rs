@@ -35,9 +35,9 @@ impl Driver {
         });
     }
 
-    /// Takes back that this directory is outdated, if the later starts of its node have acknowledged nothing:
-    /// somebody has started an older directory by mistake, and has brought this one back. `registry` has this
-    /// start recorded, so no other start can acknowledge anything from now on.
+    /// Uses this directory's data again if the later starts of its node have acknowledged nothing. That
+    /// happens when an operator starts the node on an older directory, and then restores the newer one.
+    /// `registry` must have recorded this start, so that no other start can acknowledge a write any more.
     fn use_data_if_newest(&mut self, registry: &Registry) {
         let (me, starts) = (self.me.identity().node, std::mem::take(&mut self.starts_of_data));
         let last = registry.shard_of(me).and_then(|(_, register)| register.last_acknowledging_start(me));
