@@ -92,6 +92,11 @@ impl Handle {
         self.status.role_changes()
     }
 
+    /// Notifies of every newer view, also when only a node's health or address has changed.
+    pub fn view_changes(&self) -> watch::Receiver<()> {
+        self.status.view_changes()
+    }
+
     /// What has happened in the cluster lately, with the times (wall clock, ms), newest first.
     pub fn events(&self) -> Vec<(u64, Event)> {
         self.status.events()

@@ -17,7 +17,13 @@ fn id(n: u8) -> NodeId {
 }
 
 fn record(n: u8) -> NodeRecord {
-    let address = NodeAddress { ip: "10.0.0.1".into(), hostname: String::new(), port: 1, bus_port: 2 };
+    let address = NodeAddress {
+        ip: "10.0.0.1".into(),
+        hostname: String::new(),
+        port: 1,
+        bus_port: 2,
+        replica_set: None,
+    };
     let (shard, incarnation) = (ShardId([n; 20]), Incarnation(1));
     NodeRecord { id: id(n), address, zone: Zone::default(), shard, incarnation, no_failover: false }
 }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use holdfast_cluster::Settings;
-use holdfast_cluster::change::NodeAddress;
+use holdfast_cluster::change::{NodeAddress, SetMember};
 use holdfast_replication::Announced;
 use holdfast_replication::wire::secrets::{JoinPassword, Secrets};
 
@@ -58,6 +58,12 @@ pub fn announced(config: &Config, bus_port: u16) -> Announced {
                 false => or_own(config.cluster_announce_port, config.port),
             },
             bus_port: or_own(config.cluster_announce_bus_port, bus_port),
+            replica_set: config.is_replica_set().then(|| SetMember {
+                name: config.replica_set.clone(),
+                service_port: config.service_port,
+                sentinel_port: config.sentinel_port,
+                is_witness: config.witness,
+            }),
         },
         no_failover: config.is_never_promoted(),
         seeds: seeds

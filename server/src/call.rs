@@ -329,7 +329,7 @@ impl ScriptFlags {
         is_out_of_memory: bool,
     ) -> CommandResult {
         let refused = |why: &'static str| Err(CommandError::Text(why.into()));
-        if self.no_cluster && node.cluster.is_some() {
+        if self.no_cluster && node.is_sharded() {
             return refused("ERR Can not run script on cluster, 'no-cluster' flag is set.");
         }
         if self.no_writes {

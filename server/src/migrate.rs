@@ -301,7 +301,7 @@ impl Migration {
             None => 0,
         };
         // A cluster node accepts RESTORE-ASKING for a slot that it does not serve yet.
-        let name: &[u8] = if self.node.cluster.is_some() { b"RESTORE-ASKING" } else { b"RESTORE" };
+        let name: &[u8] = if self.node.is_sharded() { b"RESTORE-ASKING" } else { b"RESTORE" };
         let (payload, ttl_ms) = (std::mem::take(&mut entry.payload), ttl_ms.to_string());
         let words = [name, &entry.key, ttl_ms.as_bytes(), &payload, b"REPLACE"];
         target.add(&words[..if self.request.replaces { 5 } else { 4 }]);

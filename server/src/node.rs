@@ -72,7 +72,7 @@ pub struct Node {
     pub store: Arc<Store>,
     /// The newest configuration.
     pub config: SharedConfig,
-    /// The cluster, in cluster mode.
+    /// The cluster, in cluster mode and in a replica set.
     pub cluster: Option<holdfast_replication::Handle>,
     /// Replication without a cluster.
     pub standalone: Option<holdfast_replication::Standalone>,
@@ -138,6 +138,7 @@ pub struct Node {
     pub worker_count: usize,
     /// Number of the slot in which a key to evict was found last.
     pub evictable_slot: AtomicU16,
+    is_sharded: bool,
     queue_numbers: AtomicU64,
     active_expiry: AtomicBool,
     /// Scripts may call commands that are normally denied to scripts.
@@ -162,13 +163,15 @@ impl Node {
     ) -> Arc<Self> {
         let snapshot = config.snapshot();
         snapshot.apply_layout();
+        let is_sharded = cluster.is_some() && !snapshot.is_replica_set();
         let node = Self {
+            is_sharded,
             command_logs: CommandLogs::default(),
             slot_costs: SlotCosts::default(),
             hot_keys: HotKeys::default(),
             databases: Databases {
-                count: if cluster.is_some() { snapshot.cluster_databases } else { snapshot.databases },
-                in_cluster: cluster.is_some(),
+                count: if is_sharded { snapshot.cluster_databases } else { snapshot.databases },
+                in_cluster: is_sharded,
             },
             store,
             cluster,
@@ -220,6 +223,19 @@ impl Node {
         node.configure_tracking();
         node.configure_costs();
         node
+    }
+
+    /// Whether clients see a cluster: the keys of a request must share a slot, and other nodes have other
+    /// slots. A replica set has a [`Self::cluster`], but is not sharded.
+    #[inline]
+    pub fn is_sharded(&self) -> bool {
+        self.is_sharded
+    }
+
+    /// The cluster of a member of a replica set.
+    #[inline]
+    pub fn replica_set(&self) -> Option<&holdfast_replication::Handle> {
+        self.cluster.as_ref().filter(|_| !self.is_sharded)
     }
 
     /// Whether no newer users can be on their way to this node than it has after this call. A node that has

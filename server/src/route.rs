@@ -128,6 +128,7 @@ mod tests {
                 hostname: if number == 2 { "two.example".into() } else { String::new() },
                 port: 7000,
                 bus_port: 17000,
+                replica_set: None,
             },
             zone: Zone::default(),
             shard: ShardId([number; 20]),

@@ -32,6 +32,8 @@ pub mod cluster_view;
 pub mod network;
 /// Clusters of real processes, usually of six nodes.
 pub mod cluster;
+/// Replica sets of real processes.
+pub mod replica_set;
 /// Certificates for tests of TLS.
 pub mod certificates;
 /// Asks web servers, with curl.

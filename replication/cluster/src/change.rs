@@ -24,6 +24,21 @@ pub struct NodeAddress {
     pub port: u16,
     /// The bus port, by default the port for clients + 10000.
     pub bus_port: u16,
+    /// Its part in a replica set; `None` in a cluster with several shards.
+    pub replica_set: Option<SetMember>,
+}
+
+/// What a member of a replica set announces besides its own ports.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub struct SetMember {
+    /// The name of the replica set (`replica-set`).
+    pub name: String,
+    /// The port that leads to the master; 0 for none.
+    pub service_port: u16,
+    /// The port that answers as a Sentinel; 0 for none.
+    pub sentinel_port: u16,
+    /// It votes and holds no data (`witness yes`).
+    pub is_witness: bool,
 }
 
 impl NodeAddress {
@@ -559,8 +574,13 @@ mod tests {
     #[test]
     fn an_address_is_shown_so_that_it_can_be_connected_to() {
         for (ip, shown) in [("10.0.0.1", "10.0.0.1:7000"), ("fd00::1", "[fd00::1]:7000")] {
-            let address =
-                NodeAddress { ip: ip.into(), hostname: String::new(), port: 7000, bus_port: 17_000 };
+            let address = NodeAddress {
+                ip: ip.into(),
+                hostname: String::new(),
+                port: 7000,
+                bus_port: 17_000,
+                replica_set: None,
+            };
             assert_eq!(address.shown(), shown);
             assert!(address.shown().parse::<core::net::SocketAddr>().is_ok());
         }

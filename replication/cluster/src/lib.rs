@@ -177,7 +177,7 @@ mod world;
 mod scenes;
 
 pub use asks::{Ask, AskError, Failover, ProposalError, Ticket};
-pub use change::{Change, Expected, NodeAddress, NodeRecord, Outcome, Refusal};
+pub use change::{Change, Expected, NodeAddress, NodeRecord, Outcome, Refusal, SetMember};
 pub use cluster::Cluster;
 pub use durations::Durations;
 pub use events::Event;

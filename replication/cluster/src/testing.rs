@@ -38,6 +38,7 @@ pub fn record(n: u8, zone: &str) -> NodeRecord {
             hostname: "".to_string(),
             port: 7000 + u16::from(n),
             bus_port: 17000 + u16::from(n),
+            replica_set: None,
         },
         zone: Zone(zone.to_string()),
         shard: shard_id(n),

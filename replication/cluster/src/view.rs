@@ -140,6 +140,8 @@ pub struct ShardRoute {
     pub mine: bool,
     /// An election is under way: the master acknowledges nothing until it is over.
     pub electing: bool,
+    /// The member to which a handover is under way.
+    pub successor: Option<NodeId>,
     /// Its master has failed.
     pub failed: bool,
 }
@@ -198,6 +200,10 @@ impl Routes {
                 address,
                 mine: my_shard == Some(shard),
                 electing: matches!(register.pending, Some(Pending::Election { .. })),
+                successor: match register.pending {
+                    Some(Pending::Handover { to, .. }) => Some(to),
+                    _ => None,
+                },
                 failed: health(register.master) == Health::Failed,
             }
         });

@@ -29,6 +29,7 @@ pub fn records(count: usize, rng: &mut Random) -> Vec<NodeRecord> {
                 hostname: String::new(),
                 port: 7000 + (at / machines) as u16,
                 bus_port: 17000 + (at / machines) as u16,
+                replica_set: None,
             },
             zone: Zone(format!("10.0.{}.{}", machine / 250, machine % 250 + 1)),
             shard: ShardId(id(rng)),

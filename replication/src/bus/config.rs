@@ -143,8 +143,13 @@ mod tests {
         let mut registry = Registry::default();
         for (number, ip) in ips.iter().enumerate() {
             let id = NodeId([number as u8; 20]);
-            let address =
-                NodeAddress { ip: (*ip).to_owned(), hostname: String::new(), port: 7000, bus_port: 17000 };
+            let address = NodeAddress {
+                ip: (*ip).to_owned(),
+                hostname: String::new(),
+                port: 7000,
+                bus_port: 17000,
+                replica_set: None,
+            };
             let (zone, shard, incarnation) = (Zone::default(), ShardId([0; 20]), Incarnation(1));
             registry
                 .nodes

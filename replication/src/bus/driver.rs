@@ -263,7 +263,9 @@ impl Driver {
                 self.services.receive_messages(*connection);
             }
             ConnectionEvent::Connected {
-                kind: FrameKind::Commands | FrameKind::Figures, connection, ..
+                kind: FrameKind::Commands | FrameKind::Figures | FrameKind::Clients,
+                connection,
+                ..
             } => {
                 (self.services.accept_server)(*connection);
             }

@@ -198,7 +198,13 @@ mod tests {
     fn recorded(ip: &str, hostname: &str) -> NodeRecord {
         NodeRecord {
             id: NODE,
-            address: NodeAddress { ip: ip.into(), hostname: hostname.into(), port: 7000, bus_port: 17000 },
+            address: NodeAddress {
+                ip: ip.into(),
+                hostname: hostname.into(),
+                port: 7000,
+                bus_port: 17000,
+                replica_set: None,
+            },
             zone: Zone::default(),
             shard: ShardId([1; 20]),
             incarnation: Incarnation(1),

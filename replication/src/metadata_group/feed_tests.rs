@@ -36,6 +36,7 @@ fn record(node: usize) -> NodeRecord {
             hostname: String::new(),
             port: 7000 + node as u16,
             bus_port: 17_000 + node as u16,
+            replica_set: None,
         },
         zone: Zone(format!("z{}", node % VOTERS)),
         shard: ShardId([node as u8 + 1; 20]),

@@ -129,7 +129,13 @@ impl Node {
         let bus_port = self.home.address.port();
         NodeRecord {
             id: self.id(),
-            address: NodeAddress { ip: "127.0.0.1".into(), hostname: String::new(), port: 1, bus_port },
+            address: NodeAddress {
+                ip: "127.0.0.1".into(),
+                hostname: String::new(),
+                port: 1,
+                bus_port,
+                replica_set: None,
+            },
             zone: Zone::default(),
             shard: ShardId([self.home.number; 20]),
             incarnation: Incarnation(1),

@@ -58,6 +58,7 @@ pub struct Status {
     replicas_changed: Notify,
     /// Notified when a slot is served by another node, or when this node's role changes.
     role_changes: watch::Sender<()>,
+    view_changes: watch::Sender<()>,
 }
 
 impl Status {
@@ -87,6 +88,7 @@ impl Status {
             events: Mutex::default(),
             replicas_changed: Notify::new(),
             role_changes: watch::Sender::new(()),
+            view_changes: watch::Sender::new(()),
         })
     }
 
@@ -99,6 +101,7 @@ impl Status {
         let was_replica = self.is_replica.swap(is_replica, Ordering::AcqRel);
         let has_moved = was_replica != is_replica || *before != *view.routes;
         self.view.store(view);
+        self.view_changes.send_replace(());
         if has_moved {
             self.role_changes.send_replace(());
         }
@@ -135,6 +138,11 @@ impl Status {
     /// Notifies when a slot is served by another node or by none, and when this node's role changes.
     pub fn role_changes(&self) -> watch::Receiver<()> {
         self.role_changes.subscribe()
+    }
+
+    /// Notifies of every newer view.
+    pub fn view_changes(&self) -> watch::Receiver<()> {
+        self.view_changes.subscribe()
     }
 
     /// Whether this node is a replica.

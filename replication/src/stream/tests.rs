@@ -103,7 +103,8 @@ async fn node(number: u8, retain_bytes: u64) -> Node {
             }
         }
     });
-    let address = NodeAddress { ip: "127.0.0.1".into(), hostname: String::new(), port: 1, bus_port };
+    let address =
+        NodeAddress { ip: "127.0.0.1".into(), hostname: String::new(), port: 1, bus_port, replica_set: None };
     let (zone, incarnation) = (Zone::default(), Incarnation(1));
     let record = NodeRecord { id, address, zone, shard: SHARD, incarnation, no_failover: false };
     Node {

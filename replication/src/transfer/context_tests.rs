@@ -20,7 +20,13 @@ pub(crate) fn shard(n: u8) -> ShardId {
 }
 
 fn record(n: u8) -> NodeRecord {
-    let address = NodeAddress { ip: "127.0.0.1".into(), hostname: String::new(), port: 1, bus_port: 2 };
+    let address = NodeAddress {
+        ip: "127.0.0.1".into(),
+        hostname: String::new(),
+        port: 1,
+        bus_port: 2,
+        replica_set: None,
+    };
     let (zone, incarnation) = (Zone::default(), Incarnation(1));
     NodeRecord { id: node(n), address, zone, shard: shard(n), incarnation, no_failover: false }
 }

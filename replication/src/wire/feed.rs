@@ -100,6 +100,7 @@ mod tests {
                 hostname: String::new(),
                 port: 7000,
                 bus_port: 17000,
+                replica_set: None,
             },
             zone: Zone("z".into()),
             shard: ShardId([n; 20]),

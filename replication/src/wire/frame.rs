@@ -49,10 +49,12 @@ pub enum FrameKind {
     /// What a node says of itself, for the page of another one: each frame of the node that dials is a
     /// question, and is answered by the text of INFO and CLUSTER INFO.
     Figures,
+    /// The connections of clients that a member of a replica set forwards to the master.
+    Clients,
 }
 
 impl FrameKind {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Hello,
         Self::Gossip,
         Self::Metadata,
@@ -61,6 +63,7 @@ impl FrameKind {
         Self::Messages,
         Self::Commands,
         Self::Figures,
+        Self::Clients,
     ];
 
     /// Its number on the wire.
@@ -74,6 +77,7 @@ impl FrameKind {
             Self::Messages => 6,
             Self::Commands => 7,
             Self::Figures => 8,
+            Self::Clients => 9,
         }
     }
 
@@ -88,7 +92,7 @@ impl FrameKind {
             Self::Hello => 1 << 10,
             Self::Gossip | Self::Figures => 1 << 20,
             Self::Metadata => 64 << 20,
-            Self::LogStream | Self::SlotTransfer | Self::Messages | Self::Commands => 1 << 30,
+            Self::LogStream | Self::SlotTransfer | Self::Messages | Self::Commands | Self::Clients => 1 << 30,
         }
     }
 }

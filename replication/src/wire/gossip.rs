@@ -2,7 +2,7 @@
 //! kind Gossip: `[version, header, body]`. Variants are written by name and fields by position: new ones go
 //! to the end and need a new version.
 
-use holdfast_cluster::change::{NodeAddress, NodeRecord};
+use holdfast_cluster::change::{NodeAddress, NodeRecord, SetMember};
 use holdfast_cluster::message::{Body, Header, JoinRequest, LogReport, Message, NodeReport, Whereabouts};
 use holdfast_ids::{ClusterId, Epoch, Incarnation, LogPoint, Lsn, NodeId, ShardId, SlotRange, Zone};
 use serde::{Deserialize, Serialize};
@@ -86,6 +86,17 @@ struct NodeAddressDef {
     hostname: String,
     port: u16,
     bus_port: u16,
+    #[serde(with = "super::pack", default, skip_serializing_if = "Option::is_none")]
+    replica_set: Option<SetMember>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "SetMember")]
+struct SetMemberDef {
+    name: String,
+    service_port: u16,
+    sentinel_port: u16,
+    is_witness: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -170,6 +181,7 @@ pack_as! {
     Header => HeaderDef,
     NodeReport => NodeReportDef,
     NodeAddress => NodeAddressDef,
+    SetMember => SetMemberDef,
     NodeRecord => NodeRecordDef,
     JoinRequest => JoinRequestDef,
     Whereabouts => WhereaboutsDef,
@@ -242,7 +254,13 @@ mod tests {
     fn record() -> NodeRecord {
         NodeRecord {
             id: NodeId([9; 20]),
-            address: NodeAddress { ip: "::1".into(), hostname: "h".into(), port: 7000, bus_port: 17000 },
+            address: NodeAddress {
+                ip: "::1".into(),
+                hostname: "h".into(),
+                port: 7000,
+                bus_port: 17000,
+                replica_set: None,
+            },
             zone: Zone("rack".into()),
             shard: ShardId([8; 20]),
             incarnation: Incarnation(2),

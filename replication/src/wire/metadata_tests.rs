@@ -14,7 +14,13 @@ fn id(n: u8) -> NodeId {
 fn record(n: u8) -> NodeRecord {
     NodeRecord {
         id: id(n),
-        address: NodeAddress { ip: "10.0.0.1".into(), hostname: String::new(), port: 7000, bus_port: 17000 },
+        address: NodeAddress {
+            ip: "10.0.0.1".into(),
+            hostname: String::new(),
+            port: 7000,
+            bus_port: 17000,
+            replica_set: None,
+        },
         zone: Zone("z".into()),
         shard: ShardId([n; 20]),
         incarnation: Incarnation(1),

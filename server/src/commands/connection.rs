@@ -122,7 +122,7 @@ pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     reply.bulk(b"id");
     reply.integer(info.id as i64);
     reply.bulk(b"mode");
-    reply.bulk(if node.cluster.is_some() { b"cluster" } else { b"standalone" });
+    reply.bulk(if node.is_sharded() { b"cluster" } else { b"standalone" });
     reply.bulk(b"role");
     reply.bulk(if node.is_replica() { b"replica" } else { b"master" });
     reply.bulk(b"modules");

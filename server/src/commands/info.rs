@@ -114,7 +114,7 @@ fn server(node: &Node, text: &mut String) {
         "redis_git_dirty": 0,
         "redis_build_id": 0,
         "holdfast_version": env!("CARGO_PKG_VERSION"),
-        "redis_mode": if node.cluster.is_some() { "cluster" } else { "standalone" },
+        "redis_mode": if node.is_sharded() { "cluster" } else { "standalone" },
         "os": platform::operating_system(),
         "arch_bits": usize::BITS,
         "monotonic_clock": "POSIX clock_gettime",
@@ -492,7 +492,10 @@ fn errorstats(node: &Node, text: &mut String) {
 }
 
 fn cluster(node: &Node, text: &mut String) {
-    fields!(text, "cluster_enabled": u8::from(node.cluster.is_some()));
+    fields!(text, "cluster_enabled": u8::from(node.is_sharded()));
+    if node.replica_set().is_some() {
+        fields!(text, "replica_set": node.config.snapshot().replica_set);
+    }
 }
 
 fn keyspace(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {

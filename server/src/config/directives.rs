@@ -410,6 +410,12 @@ pub static DIRECTIVES: &[Directive] = &[
     count("active-defrag-cycle-us", "500").not_needed(OWN_LAYOUT),
     integer("active-defrag-max-scan-fields", 1, i64::MAX, "1000").not_needed(OWN_LAYOUT),
     flag("jemalloc-bg-thread", "yes").not_needed(OWN_LAYOUT),
+    // A replica set.
+    row("replica-set", ValueKind::Text, "").fixed(),
+    row("service-port", ValueKind::PortOrDistance, "0").fixed(),
+    row("sentinel-port", ValueKind::PortOrDistance, "0").fixed(),
+    flag("sentinel-auth", "no"),
+    flag("witness", "no").fixed(),
     // The cluster.
     flag("cluster-enabled", "no").fixed(),
     integer("cluster-port", 0, 65535, "0").fixed(),

@@ -484,6 +484,16 @@ settings! {
     repl_timeout: u64 = "repl-timeout",
     /// Which servers can read what `redis-cli --rdb` gets, if fields of hashes expire. Otherwise all can.
     rdb_format: RdbFormat = "rdb-format",
+    /// Makes this node a member of the replica set with this name, which Sentinel clients ask for.
+    replica_set: String = "replica-set",
+    /// In a replica set: port for clients that leads to the master, on every member; 0 for none.
+    service_port: u16 = "service-port",
+    /// In a replica set: port that answers as a Sentinel; 0 for none.
+    sentinel_port: u16 = "sentinel-port",
+    /// Questions on `sentinel-port` need a user's login.
+    sentinel_auth: bool = "sentinel-auth",
+    /// This member of a replica set votes and holds no data.
+    witness: bool = "witness",
     /// Whether this is a cluster node.
     cluster_enabled: bool = "cluster-enabled",
     /// Port of the bus; 0 for 10000 above `port`.
@@ -581,6 +591,11 @@ impl Config {
     /// Whether clients are sent to the port for TLS.
     pub fn announces_tls(&self) -> bool {
         self.tls_port != 0 && (self.tls_cluster || self.port == 0)
+    }
+
+    /// Whether this node is a member of a replica set.
+    pub fn is_replica_set(&self) -> bool {
+        !self.replica_set.is_empty()
     }
 
     /// Whether this node is promoted only by hand.

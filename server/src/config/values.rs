@@ -29,13 +29,16 @@ impl Values {
     /// The typed configuration that these texts mean.
     pub fn config(&self) -> Config {
         let text = |name: &str| find(name).map_or("", |index| self.text(index));
-        let ports = ["tls-port", "metrics-port"].map(|name| {
+        let ports = ["tls-port", "metrics-port", "service-port", "sentinel-port"].map(|name| {
             let distance = text(name).strip_prefix('+')?.parse::<u16>().ok()?;
             Some((name, text("port").parse::<u16>().unwrap_or(0).saturating_add(distance).to_string()))
         });
         let port =
             |name: &str| ports.iter().flatten().find(|(of, _)| *of == name).map(|(_, port)| port.as_str());
-        Config::read(|name| port(name).unwrap_or_else(|| text(name)))
+        let mut config = Config::read(|name| port(name).unwrap_or_else(|| text(name)));
+        // A replica set is a cluster of one shard.
+        config.cluster_enabled |= config.is_replica_set();
+        config
     }
 
     /// The lines of all directives whose value is another one than `before`, without passwords.

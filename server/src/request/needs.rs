@@ -131,7 +131,7 @@ impl Needs {
             found.extend(ids.iter().copied());
         }
         check_disk_space(node, written_bytes(calls))?;
-        if node.cluster.is_some() {
+        if node.is_sharded() {
             route::single_slot(all.iter().chain(&channel_slots).copied())?;
         }
         make_room(node, calls, config, slots, rng)?;
@@ -163,7 +163,7 @@ impl Needs {
         self.writes |= spec.has(Flag::Write) || handler.runs_writing_script() && !node.is_replica();
         self.visits_slots |= matches!(handler, Handler::SlotBySlot(_)) || call.id == CommandId::Clusterscan;
         self.locks_more |= handler.may_lock_more_slots(words)
-            && (node.cluster.is_none()
+            && (!node.is_sharded()
                 || matches!(handler, Handler::Script(_)) && node.scripts.may_use_several_slots(words));
     }
 

@@ -78,7 +78,7 @@ pub(super) fn check_route(
     }
     // Another node may ask for several parts of a partitioned sorted set at once. All other requests have one
     // slot.
-    if ids.len() > 1 && session.database() != DatabaseId::PARTS {
+    if ids.len() > 1 && node.is_sharded() && session.database() != DatabaseId::PARTS {
         return Err(CommandError::CrossSlot);
     }
     let routes = &routes.known;

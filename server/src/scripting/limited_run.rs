@@ -66,7 +66,7 @@ pub fn run_limited(
     }
     if result.is_ok() {
         session.counted_error = None;
-        if node.cluster.is_some() && context.data.may_hold_any() {
+        if node.is_sharded() && context.data.may_hold_any() {
             let says_so = flags.is_some_and(|flags| flags.allow_cross_slot_keys);
             let uses_several = says_so || context.data.ids().nth(1).is_some();
             node.scripts.note_slots(context.arguments[1], uses_several);

@@ -262,7 +262,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             // This replica is still copying the slots from its master.
             return Err(CommandError::Loading);
         }
-        if self.node.cluster.is_some() {
+        if self.node.is_sharded() {
             if handler.locks_all_in_transaction() && !visits_no_slot(spec, words) {
                 let text = "ERR This command looks at all slots, which a script in a cluster cannot";
                 return Err(CommandError::OwnLimit(text.into()));

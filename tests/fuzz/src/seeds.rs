@@ -99,7 +99,13 @@ fn changes() -> Vec<Vec<u8>> {
     let id = |n: u8| NodeId([n; 20]);
     let node = |n: u8| NodeRecord {
         id: id(n),
-        address: NodeAddress { ip: "10.0.0.1".into(), hostname: String::new(), port: 7000, bus_port: 17_000 },
+        address: NodeAddress {
+            ip: "10.0.0.1".into(),
+            hostname: String::new(),
+            port: 7000,
+            bus_port: 17_000,
+            replica_set: None,
+        },
         zone: Zone("z".into()),
         shard: ShardId([n; 20]),
         incarnation: Incarnation(1),

@@ -39,7 +39,13 @@ async fn open_with(store: Arc<Store>, directory: tempfile::TempDir, node_timeout
     let config = BusConfig {
         listeners: vec![listener],
         announced: Announced {
-            address: NodeAddress { ip: HOST.to_string(), hostname: String::new(), port: 1, bus_port },
+            address: NodeAddress {
+                ip: HOST.to_string(),
+                hostname: String::new(),
+                port: 1,
+                bus_port,
+                replica_set: None,
+            },
             ..Announced::default()
         },
         zone: Zone::default(),

@@ -1,0 +1,12 @@
+//! Replica sets of real processes: three members that look like one Redis.
+
+use holdfast_tests::cluster::Suite;
+
+#[path = "replica_set/one_redis.rs"]
+mod one_redis;
+
+const SUITE: Suite = Suite {
+    binary: env!("CARGO_BIN_EXE_holdfast-under-test"),
+    target: env!("CARGO_TARGET_TMPDIR"),
+    name: "replica_set",
+};
