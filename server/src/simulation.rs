@@ -12,6 +12,7 @@ use std::task::Poll;
 use holdfast_archive::objects::Objects;
 use holdfast_archive::upload::{Settings, Uploader};
 use holdfast_ids::NodeId;
+use holdfast_replication::repair::at_start::open_without_repair;
 use holdfast_storage::platform::simulation::world;
 use holdfast_storage::store::Store;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
@@ -54,7 +55,8 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     };
     let config = SharedConfig::load(None, &options).map_err(|error| error.to_string())?;
     let snapshot = config.snapshot().clone();
-    let (store, restart) = Store::open(Path::new(&snapshot.dir), start::store_config(&snapshot))
+    // The repair of damage blocks its thread, and no simulated fault damages synced data.
+    let (store, restart) = open_without_repair(Path::new(&snapshot.dir), &start::store_config(&snapshot))
         .map_err(|error| error.to_string())?;
     opened(&store);
     tracing::info!(

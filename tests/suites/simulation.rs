@@ -78,7 +78,7 @@ mod chance {
 #[ignore = "started by the other tests"]
 fn run_one_seed() {
     let scene = |name: &str| SCENES.into_iter().find(|scene| format!("{scene:?}") == name);
-    let layout = |scenario: &str| scene(scenario.split_once('-')?.0).map(Scene::layout);
+    let layout = |scenario: &str, _| scene(scenario.split_once('-')?.0).map(Scene::layout);
     run_in_this_process(layout, |scenario, simulation| match scenario {
         RANDOM_FAULTS => simulation.random_faults().map(|report| format!("{report:?}")),
         other => {

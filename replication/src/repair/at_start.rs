@@ -55,9 +55,29 @@ struct OtherMember {
     bus: Option<SocketAddr>,
 }
 
-/// Opens the store of a node in cluster mode as [`Store::open`] does. If the data are damaged and the shard
-/// has other members, they help first: a damaged log is repaired in place; with damaged images the store is
-/// opened so that all data are copied from a master.
+/// Opens the store of a node in cluster mode. Data that are older than the node's last start count as damaged
+/// at every start, until they were copied anew.
+///
+/// # Errors
+/// As [`Store::open`].
+pub fn open_without_repair(root: &Path, config: &StoreConfig) -> Result<(Arc<Store>, Restart), StoreError> {
+    match DataDir::open_read_only(root) {
+        Ok(directory) if directory.identity().outdated => {
+            tracing::warn!(
+                "these data are from before this node's last start: it leads nothing before it has copied everything from another member \
+                 of its shard. If no other member has the data: holdfast salvage {}",
+                root.display()
+            );
+            Store::open_outdated(root, config.clone())
+        }
+        // Whatever is wrong with the directory, this says it.
+        _ => Store::open(root, config.clone()),
+    }
+}
+
+/// Opens the store as [`open_without_repair`] does. If the data are damaged and the shard has other members,
+/// they help first: a damaged log is repaired in place; with damaged images the store is opened so that all
+/// data are copied from a master.
 ///
 /// # Errors
 /// As [`Store::open`]. Damage is an error only when the shard has no other member, or when the repair failed.
@@ -70,19 +90,7 @@ pub fn open_store(
 ) -> Result<(Arc<Store>, Restart), StoreError> {
     let (mut last, mut repaired) = (None, Vec::new());
     loop {
-        let opened = match DataDir::open_read_only(root) {
-            Ok(directory) if directory.identity().outdated => {
-                tracing::warn!(
-                    "these data are from before this node's last start: it leads nothing before it has copied everything from another member \
-                     of its shard. If no other member has the data: holdfast salvage {}",
-                    root.display()
-                );
-                Store::open_outdated(root, config.clone())
-            }
-            // Whatever is wrong with the directory, this says it.
-            _ => Store::open(root, config.clone()),
-        };
-        let error = match opened {
+        let error = match open_without_repair(root, config) {
             Ok((store, restart)) => {
                 store.note_repaired_at_start(&repaired);
                 return Ok((store, restart));

@@ -27,6 +27,8 @@ mod deliveries;
 mod fencing_tokens;
 /// Checks that a shard has one master at a time.
 mod one_master;
+/// Checks that transactions over several lists are strictly serializable.
+mod serializability;
 
 pub use conflict::{Conflict, ConflictKind};
 pub use deliveries::Deliveries;
@@ -35,6 +37,7 @@ pub use ledger::{Findings, Ledger};
 pub use one_master::{Period, Periods, Served};
 pub use operation::{Answer, Call, History, Operation, Outcome, Tick, Value, value};
 pub use recorder::{OpenOperation, Recorder};
+pub use serializability::{Anomaly, Ending, Step, Transaction, check_transactions};
 pub use verdict::{Failure, Verdict, WORK_MAX, check, check_within};
 
 #[cfg(test)]

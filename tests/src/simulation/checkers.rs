@@ -118,12 +118,7 @@ impl Simulation {
         note(format_args!("CHECK {} operations are linearizable, {findings}", verdict.operations));
         let chosen = load.shape().applications;
         self.check_applications(&load.applications, chosen)?;
-        let periods = Periods::of(self.world.served());
-        if let Some(conflict) = periods.conflicts().first() {
-            return Err(format!("{} (times in µs): {conflict}", Finding::TwoMasters));
-        }
-        note(format_args!("CHECK {} periods of masters, one after the other", periods.count()));
-        self.coverage.add("masters-periods", periods.count() as u64);
+        self.check_one_master_at_a_time()?;
         // A lock that nobody has released would otherwise end between the two comparisons.
         self.run_for(Duration::from_millis(2 * LOCK_MS));
         self.wait_for_moves()?;
@@ -152,6 +147,17 @@ impl Simulation {
         Ok(())
     }
 
+    /// Compares the periods in which masters have served.
+    pub(super) fn check_one_master_at_a_time(&mut self) -> Result<(), String> {
+        let periods = Periods::of(self.world.served());
+        if let Some(conflict) = periods.conflicts().first() {
+            return Err(format!("{} (times in µs): {conflict}", Finding::TwoMasters));
+        }
+        note(format_args!("CHECK {} periods of masters, one after the other", periods.count()));
+        self.coverage.add("masters-periods", periods.count() as u64);
+        Ok(())
+    }
+
     /// A move that slow disks have held up would change the digests while they are compared.
     fn wait_for_moves(&mut self) -> Result<(), String> {
         for _ in 0..120 {
@@ -173,7 +179,7 @@ impl Simulation {
 
     /// Waits until every replica has the same digest as its master. Returns the digests of the shards,
     /// sorted.
-    fn check_digests(&mut self) -> Result<Vec<String>, String> {
+    pub(super) fn check_digests(&mut self) -> Result<Vec<String>, String> {
         let mut digests = Vec::new();
         for (master, replicas) in self.shards() {
             let mut complaint = String::new();

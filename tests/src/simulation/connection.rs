@@ -9,6 +9,15 @@ use turmoil::net::TcpStream;
 
 use crate::client::{Reply, read_reply};
 
+/// A command as a client sends it.
+pub fn encode(words: &[&str]) -> Vec<u8> {
+    let mut request = format!("*{}\r\n", words.len());
+    for word in words {
+        request.push_str(&format!("${}\r\n{word}\r\n", word.len()));
+    }
+    request.into_bytes()
+}
+
 /// A client's connection to one node.
 pub struct Connection {
     stream: TcpStream,
@@ -32,16 +41,21 @@ impl Connection {
     /// When the connection fails, or the reply does not come in time. The connection must not be used any
     /// more then.
     pub async fn call(&mut self, words: &[&str]) -> io::Result<Reply> {
-        let mut request = format!("*{}\r\n", words.len());
-        for word in words {
-            request.push_str(&format!("${}\r\n{word}\r\n", word.len()));
-        }
+        let request = encode(words);
         let patience = self.patience;
         tokio::time::timeout(patience, async {
-            self.stream.write_all(request.as_bytes()).await?;
+            self.stream.write_all(&request).await?;
             self.read().await
         })
         .await?
+    }
+
+    /// Sends requests, or a part of one.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        tokio::time::timeout(self.patience, self.stream.write_all(bytes)).await?
     }
 
     /// Waits for the next message, for this long.

@@ -110,7 +110,7 @@ impl Simulation {
 
     /// Whether the other nodes count the copy as a member.
     fn is_member(&mut self, copy: &Rc<NodeHost>, of: usize) -> bool {
-        let witness = (of + 1) % NODES;
+        let witness = (of + 1) % self.nodes.len();
         self.lines_of(witness).iter().any(|line| line.address == copy.address())
     }
 

@@ -25,6 +25,8 @@ pub enum Fault {
     Kill(Vec<usize>),
     /// A machine with two nodes loses its power.
     PowerCut(usize),
+    /// SHUTDOWN: a node stops in order.
+    Stop(usize),
     /// SIGSTOP of a node.
     Pause(usize),
     /// A node is cut off from all nodes and clients.
@@ -82,6 +84,7 @@ impl Fault {
             Self::Kill(nodes) if nodes.len() == NODES => "kill-all",
             Self::Kill(_) => "kill-shard",
             Self::PowerCut(_) => "power-cut",
+            Self::Stop(_) => "stop",
             Self::Pause(_) => "pause",
             Self::Isolate(_) => "isolate",
             Self::IsolateFromNodes(_) => "isolate-from-nodes",
@@ -136,7 +139,8 @@ impl Fault {
             Self::Kill(nodes) | Self::Restarts(nodes) | Self::OlderDirectory(_, nodes) => nodes.clone(),
             Self::PowerCut(machine) => layout.on(*machine),
             Self::Blunder(blunder) => layout.on(layout.machine(blunder.down)),
-            Self::Pause(node)
+            Self::Stop(node)
+            | Self::Pause(node)
             | Self::Isolate(node)
             | Self::IsolateFromNodes(node)
             | Self::Flicker(node)
@@ -155,7 +159,7 @@ impl Fault {
             | Self::TakeOver
             | Self::MoveReplica
             | Self::RemoveReplica
-            | Self::MoveSlots => (0..NODES).collect(),
+            | Self::MoveSlots => (0..layout.nodes()).collect(),
         }
     }
 }
@@ -173,6 +177,12 @@ pub struct Planned {
 
 /// Number of kinds of faults. Those that are to be frequent count several times.
 const KINDS: u64 = 42;
+/// The kinds for a replica set: no copies of directories and no changes of membership, but more handovers,
+/// and orderly stops, which are kind [`KINDS`].
+const KINDS_OF_REPLICA_SET: [u64; 34] = [
+    0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 22, 23, 24, 24, 24, 24, 27, 33, 34,
+    35, 36, KINDS, KINDS, KINDS,
+];
 /// The error of syncs that fail: EIO.
 const SYNC_ERROR: i32 = 5;
 /// Average time between two lost messages of a node that flickers, in ms.
@@ -207,7 +217,11 @@ pub fn plan(
 ) -> Vec<Planned> {
     let mut planned: Vec<Planned> = Vec::new();
     for _ in 0..rng.usize(1..=2) {
-        let kind = turn.take().unwrap_or_else(|| rng.u64(..)) % KINDS;
+        let drawn = turn.take().unwrap_or_else(|| rng.u64(..));
+        let kind = match layout.is_replica_set() {
+            true => KINDS_OF_REPLICA_SET[drawn as usize % KINDS_OF_REPLICA_SET.len()],
+            false => drawn % KINDS,
+        };
         let fault = pick(rng, kind, layout, shards);
         if planned.iter().any(|other| !may_overlap(&other.fault, &fault, layout)) {
             continue;
@@ -226,7 +240,7 @@ pub fn plan(
     }
     // Add work that nodes do on threads of their own, so that faults hit it, too.
     for _ in 0..rng.usize(..3) {
-        let node = rng.usize(..NODES);
+        let node = rng.usize(..layout.nodes());
         let begin = Duration::from_millis(rng.u64(..3000));
         if rng.bool() {
             let rest = Duration::from_millis(rng.u64(5..150));
@@ -245,11 +259,11 @@ pub fn plan(
 fn pick(rng: &mut fastrand::Rng, kind: u64, layout: Layout, shards: &[(usize, Vec<usize>)]) -> Fault {
     let (master, replicas) = &shards[rng.usize(..shards.len())];
     let replica = replicas.first().copied().unwrap_or(*master);
-    let any = rng.usize(..NODES);
+    let any = rng.usize(..layout.nodes());
     let mostly_master = if rng.u32(..3) > 0 { *master } else { any };
     let halves = |rng: &mut fastrand::Rng| {
-        let first: Vec<usize> = (0..NODES).filter(|_| rng.bool()).collect();
-        let second = (0..NODES).filter(|node| !first.contains(node)).collect();
+        let first: Vec<usize> = (0..layout.nodes()).filter(|_| rng.bool()).collect();
+        let second = (0..layout.nodes()).filter(|node| !first.contains(node)).collect();
         (first, second)
     };
     match kind {
@@ -257,16 +271,19 @@ fn pick(rng: &mut fastrand::Rng, kind: u64, layout: Layout, shards: &[(usize, Ve
         27 | 28 => {
             let stopped = match rng.u32(..3) {
                 0 => vec![mostly_master],
-                1 => (0..NODES).filter(|node| layout.home(*node) == layout.home(mostly_master)).collect(),
-                _ => (0..NODES).collect(),
+                1 => (0..layout.nodes())
+                    .filter(|node| layout.home(*node) == layout.home(mostly_master))
+                    .collect(),
+                _ => (0..layout.nodes()).collect(),
             };
             Fault::OlderDirectory(mostly_master, stopped)
         }
         29..=32 => Fault::Blunder(Blunder::pick(rng, *master, replicas)),
-        33.. => Fault::HalfDead(mostly_master, HalfDeath::pick(rng, mostly_master)),
+        33..KINDS => Fault::HalfDead(mostly_master, HalfDeath::pick(rng, mostly_master, layout.nodes())),
+        KINDS.. => Fault::Stop(mostly_master),
         0 | 1 => Fault::Kill(vec![mostly_master]),
         2 => Fault::Kill(vec![*master, replica]),
-        3 => Fault::Kill((0..NODES).collect()),
+        3 => Fault::Kill((0..layout.nodes()).collect()),
         4 | 5 => Fault::PowerCut(layout.machine(mostly_master)),
         6 => Fault::Pause(mostly_master),
         7 => Fault::Isolate(mostly_master),
@@ -275,7 +292,10 @@ fn pick(rng: &mut fastrand::Rng, kind: u64, layout: Layout, shards: &[(usize, Ve
             let (from, to) = halves(rng);
             Fault::OneWay(from, to)
         }
-        11 => Fault::OneWay(vec![mostly_master], (0..NODES).filter(|node| *node != mostly_master).collect()),
+        11 => Fault::OneWay(
+            vec![mostly_master],
+            (0..layout.nodes()).filter(|node| *node != mostly_master).collect(),
+        ),
         12 => {
             let (from, to) = halves(rng);
             Fault::Stall(from, to)
@@ -353,7 +373,7 @@ impl Simulation {
             self.set_cut(&from, &to, false);
         }
         for node in self.flickering.clone() {
-            let other = self.rng.usize(..NODES);
+            let other = self.rng.usize(..self.nodes.len());
             if other == node || self.rng.u64(..FLICKER_MS) > 0 {
                 continue;
             }
@@ -395,6 +415,14 @@ impl Simulation {
             Fault::PowerCut(machine) => {
                 self.layout.on(*machine).into_iter().for_each(|node| self.restart(node));
             }
+            Fault::Stop(node) if is_on => self.send_without_waiting(*node, "SHUTDOWN"),
+            Fault::Stop(node) => {
+                // A supervisor kills a node that takes too long.
+                if self.nodes[*node].is_up() {
+                    self.kill(*node);
+                }
+                self.restart(*node);
+            }
             Fault::Pause(node) => {
                 if self.nodes[*node].is_up() {
                     self.set_paused(*node, is_on);
@@ -402,7 +430,7 @@ impl Simulation {
             }
             Fault::Isolate(node) => self.set_isolated(*node, is_on),
             Fault::IsolateFromNodes(node) => {
-                let others: Vec<usize> = (0..NODES).filter(|other| other != node).collect();
+                let others: Vec<usize> = (0..self.nodes.len()).filter(|other| other != node).collect();
                 self.set_cut_between(&[*node], &others, is_on);
                 self.set_cut_between(&others, &[*node], is_on);
             }
@@ -414,7 +442,7 @@ impl Simulation {
             }
             Fault::SlowLinks(node, longest) => {
                 let longest = if is_on { *longest } else { super::network::LATENCY.1 };
-                for other in (0..NODES).filter(|other| other != node) {
+                for other in (0..self.nodes.len()).filter(|other| other != node) {
                     self.set_node_latency(*node, other, longest);
                 }
             }

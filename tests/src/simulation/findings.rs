@@ -43,6 +43,22 @@ pub enum Finding {
     OldPassword,
     /// The archive gives a moment that was not so, or lacks one that it must have.
     Archive,
+    /// Transactions are not strictly serializable.
+    Transactions,
+    /// A request that was sent once has run twice.
+    RanTwice,
+    /// A request has run and got no answer, although no member has crashed.
+    Unanswered,
+    /// A client of a replica set got an error that a lone Redis would not give.
+    ErrorReply,
+    /// A connection was closed by a handover, or fell silent without a fault.
+    Closed,
+    /// A connection has lost its database, name, open transaction or blocked command.
+    Session,
+    /// A subscriber got a message twice, or missed one on a connection that lasted.
+    Subscriber,
+    /// A witness has keys.
+    WitnessHasData,
 }
 
 impl Finding {
@@ -67,6 +83,14 @@ impl Finding {
             Self::CopyTakesPart => "a copy takes part beside its node",
             Self::OldPassword => "an old password opens a node",
             Self::Archive => "the archive",
+            Self::Transactions => "transactions over several lists",
+            Self::RanTwice => "a request ran twice",
+            Self::Unanswered => "a request ran without an answer",
+            Self::ErrorReply => "a plain client got an error",
+            Self::Closed => "a connection has ended",
+            Self::Session => "a session has changed",
+            Self::Subscriber => "messages of a subscriber",
+            Self::WitnessHasData => "a witness has data",
         }
     }
 

@@ -11,7 +11,6 @@ use tokio::time::sleep;
 
 use super::caller::{Caller, Sent};
 use super::findings::Finding;
-use super::layout::NODES;
 use super::run::Simulation;
 use super::trace::note;
 
@@ -44,15 +43,15 @@ pub enum HalfDeath {
 }
 
 impl HalfDeath {
-    /// A random one for this node.
-    pub fn pick(rng: &mut fastrand::Rng, node: usize) -> Self {
+    /// A random one for this node, one of `nodes`.
+    pub fn pick(rng: &mut fastrand::Rng, node: usize, nodes: usize) -> Self {
         match rng.u32(..6) {
             0 => Self::Deaf,
             1 => Self::Mute,
             2 => {
-                let mut others: Vec<usize> = (0..NODES).filter(|other| *other != node).collect();
+                let mut others: Vec<usize> = (0..nodes).filter(|other| *other != node).collect();
                 rng.shuffle(&mut others);
-                others.truncate(rng.usize(1..NODES - 1));
+                others.truncate(rng.usize(1..nodes - 1));
                 Self::Apart(others)
             }
             3 => Self::Lossy,
@@ -84,7 +83,7 @@ impl HalfDeath {
 impl Simulation {
     /// Makes a node half dead, or well again.
     pub fn set_half_death(&mut self, node: usize, how: &HalfDeath, is_on: bool) {
-        let others: Vec<usize> = (0..NODES).filter(|other| *other != node).collect();
+        let others: Vec<usize> = (0..self.nodes.len()).filter(|other| *other != node).collect();
         match how {
             HalfDeath::Deaf => self.set_cut_between(&others, &[node], is_on),
             HalfDeath::Mute => self.set_cut_between(&[node], &others, is_on),

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-/// Number of nodes in every simulated cluster.
+/// Number of nodes in every simulated cluster. A replica set has fewer.
 pub const NODES: usize = 6;
 
-/// How six nodes are spread over shards and machines. No machine has two nodes of a shard.
+/// How the nodes are spread over shards and machines. No machine has two nodes of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Layout {
     /// Three shards of two, on three machines.
@@ -14,6 +14,10 @@ pub enum Layout {
     Triples,
     /// A shard of four and one of two, on four machines.
     FourAndTwo,
+    /// A replica set of three members with data.
+    ThreeCopies,
+    /// A replica set of two members with data and a witness.
+    TwoCopiesAndWitness,
 }
 
 impl Layout {
@@ -23,12 +27,28 @@ impl Layout {
             [rng.usize(..6)]
     }
 
+    /// Whether the nodes are the members of a replica set.
+    pub fn is_replica_set(self) -> bool {
+        matches!(self, Self::ThreeCopies | Self::TwoCopiesAndWitness)
+    }
+
+    /// Number of nodes.
+    pub fn nodes(self) -> usize {
+        if self.is_replica_set() { 3 } else { NODES }
+    }
+
+    /// Whether a node only votes.
+    pub fn is_witness(self, node: usize) -> bool {
+        self == Self::TwoCopiesAndWitness && node == 2
+    }
+
     /// The machine of a node.
     pub fn machine(self, node: usize) -> usize {
         match self {
             Self::Pairs => [0, 1, 2, 1, 2, 0][node],
             Self::Triples => [0, 1, 1, 2, 2, 0][node],
             Self::FourAndTwo => [0, 1, 1, 2, 3, 3][node],
+            Self::ThreeCopies | Self::TwoCopiesAndWitness => node,
         }
     }
 
@@ -38,22 +58,23 @@ impl Layout {
             Self::Pairs => [0, 1, 2, 0, 1, 2][node],
             Self::Triples => [0, 1, 0, 1, 0, 1][node],
             Self::FourAndTwo => [0, 1, 0, 0, 1, 0][node],
+            Self::ThreeCopies | Self::TwoCopiesAndWitness => 0,
         }
     }
 
     /// Number of shards.
     pub fn shards(self) -> usize {
-        (0..NODES).map(|node| self.home(node)).collect::<BTreeSet<_>>().len()
+        (0..self.nodes()).map(|node| self.home(node)).collect::<BTreeSet<_>>().len()
     }
 
     /// All machines.
     pub fn machines(self) -> BTreeSet<usize> {
-        (0..NODES).map(|node| self.machine(node)).collect()
+        (0..self.nodes()).map(|node| self.machine(node)).collect()
     }
 
     /// The nodes of a machine.
     pub fn on(self, machine: usize) -> Vec<usize> {
-        (0..NODES).filter(|node| self.machine(*node) == machine).collect()
+        (0..self.nodes()).filter(|node| self.machine(*node) == machine).collect()
     }
 }
 

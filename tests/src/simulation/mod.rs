@@ -1,5 +1,5 @@
-//! A simulated cluster: six whole nodes, their network, disks and clocks, and their clients, in one process,
-//! on one thread, from one seed. Modules in layer order, lowest first.
+//! A simulated cluster or replica set: whole nodes, their network, disks and clocks, and their clients, in
+//! one process, on one thread, from one seed. Modules in layer order, lowest first.
 
 /// The node whose code is running.
 pub mod running_node;
@@ -59,6 +59,8 @@ pub mod handovers;
 pub mod scenario;
 /// Directed runs: the events are given, the seed chooses the moments.
 pub mod scenes;
+/// A replica set, and clients that take it for one Redis.
+pub mod replica_set;
 /// Rules that are broken on purpose, each with the scene that shows it.
 pub mod sabotage;
 /// Executes runs in processes of their own.

@@ -18,6 +18,8 @@ use super::trace::note;
 
 /// The clients' port of every node.
 pub const PORT: u16 = 7000;
+/// The port of every member of a replica set that leads to the master.
+pub const SERVICE_PORT: u16 = 6379;
 /// `cluster-node-timeout`, ms.
 pub const NODE_TIMEOUT_MS: u64 = 1000;
 

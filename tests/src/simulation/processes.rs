@@ -139,7 +139,7 @@ pub fn run(directory: &Path, scenario: &str, seed: u64) -> RunResult {
 /// # Panics
 /// When the seed is no number, or the trace cannot be written.
 pub fn run_in_this_process(
-    layout: impl FnOnce(&str) -> Option<Layout>,
+    layout: impl FnOnce(&str, u64) -> Option<Layout>,
     scenario: impl FnOnce(&str, &mut Simulation) -> Result<String, String>,
 ) {
     let (Ok(seed), Ok(name)) = (std::env::var(SEED), std::env::var(SCENARIO)) else {
@@ -147,7 +147,7 @@ pub fn run_in_this_process(
         return;
     };
     let seed = seed.parse().expect("a seed is a number");
-    let mut simulation = Simulation::for_seed(seed, layout(&name));
+    let mut simulation = Simulation::for_seed(seed, layout(&name, seed));
     let run = std::panic::AssertUnwindSafe(|| scenario(&name, &mut simulation));
     let result = std::panic::catch_unwind(run).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();

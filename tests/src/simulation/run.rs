@@ -16,7 +16,7 @@ use turmoil::Sim;
 use super::archive::Archive;
 use super::conditions::Conditions;
 use super::coverage::Coverage;
-use super::layout::{Layout, NODES};
+use super::layout::Layout;
 use super::network::{LATENCY, Network};
 use super::nodes::NodeHost;
 use super::snapshot::Snapshot;
@@ -85,13 +85,13 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    /// A simulation of six nodes that are not started yet, each with its options, and of hosts for clients.
+    /// A simulation of nodes that are not started yet, each with its options, and of hosts for clients.
     pub fn new(seed: u64, layout: Layout, options: &[Vec<String>]) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         fastrand::seed(rng.u64(..));
         let trace = Trace::start();
         let log = tracing::subscriber::set_default(NodeLog::new(tracing::Level::INFO));
-        let world = SimulatedWorld::new(rng.u64(..), NODES, trace.clone());
+        let world = SimulatedWorld::new(rng.u64(..), layout.nodes(), trace.clone());
         let installed = install(world.clone());
         let mut sim = turmoil::Builder::new()
             .rng_seed(rng.u64(..))
@@ -104,7 +104,7 @@ impl Simulation {
             .enable_random_order()
             .build();
         let node = |index: usize| NodeHost::new(index, layout.machine(index), &options[index]);
-        let nodes: Vec<Rc<NodeHost>> = (0..NODES).map(node).collect();
+        let nodes: Vec<Rc<NodeHost>> = (0..layout.nodes()).map(node).collect();
         let mut jobs = Vec::new();
         for host in CLIENT_HOSTS.into_iter().chain([OPERATOR]) {
             let (sender, receiver) = mpsc::unbounded_channel::<Job>();
@@ -195,7 +195,7 @@ impl Simulation {
     pub fn set_conditions(&mut self, conditions: Conditions) {
         note(format_args!("FAULT from now on: {conditions:?}"));
         self.conditions = conditions;
-        for node in 0..NODES {
+        for node in 0..self.nodes.len() {
             let directory = self.nodes[node].directory();
             let machine = directory.parent().expect("a node's directory is on a machine");
             self.disk(node).set_faults(machine, Faults { sync_delay: conditions.sync, ..Faults::default() });
@@ -218,6 +218,20 @@ impl Simulation {
     pub fn run_for(&mut self, time: Duration) {
         let end = self.elapsed() + time;
         while self.elapsed() < end {
+            self.step();
+        }
+    }
+
+    /// Simulates a random time, in ms.
+    pub fn run_for_a_moment(&mut self, millis: std::ops::Range<u64>) {
+        let millis = self.rng.u64(millis);
+        self.run_for(Duration::from_millis(millis));
+    }
+
+    /// Lets time pass until something is so, for at most this time.
+    pub fn run_until(&mut self, patience: Duration, is_so: impl Fn(&Self) -> bool) {
+        let end = self.elapsed() + patience;
+        while self.elapsed() < end && !is_so(self) {
             self.step();
         }
     }

@@ -6,8 +6,9 @@ use super::applications::Application;
 use super::archive::Archive;
 use super::conditions::{Conditions, SLOW_NODE_TIMEOUT};
 use super::faults::plan;
-use super::layout::{Layout, NODES};
+use super::layout::Layout;
 use super::load::Shape;
+use super::nodes::SERVICE_PORT;
 use super::run::Simulation;
 use super::trace::note;
 
@@ -52,10 +53,20 @@ impl Simulation {
         let layout = layout.unwrap_or_else(|| Layout::pick(&mut rng));
         let for_all = options(&mut rng);
         let options: Vec<Vec<String>> = match rng.bool() {
-            true => (0..NODES).map(|_| options(&mut rng)).collect(),
-            false => vec![for_all; NODES],
+            true => (0..layout.nodes()).map(|_| options(&mut rng)).collect(),
+            false => vec![for_all; layout.nodes()],
         };
-        Self::new(seed, layout, &options)
+        let simulation = Self::new(seed, layout, &options);
+        for node in &simulation.nodes {
+            if layout.is_replica_set() {
+                node.add_option("replica-set", "main");
+                node.add_option("service-port", &SERVICE_PORT.to_string());
+            }
+            if layout.is_witness(node.index) {
+                node.add_option("witness", "yes");
+            }
+        }
+        simulation
     }
 
     /// Starts the nodes, forms the cluster, and lets it settle.
@@ -67,7 +78,7 @@ impl Simulation {
     }
 
     /// As [`Self::begin`]. The cluster makes its history while it settles, and becomes slow afterwards.
-    fn begin_under(&mut self, conditions: Conditions) -> Result<(), String> {
+    pub(super) fn begin_under(&mut self, conditions: Conditions) -> Result<(), String> {
         if conditions.are_slow() {
             let timeout_ms = SLOW_NODE_TIMEOUT.as_millis().to_string();
             self.nodes.iter().for_each(|node| node.add_option("cluster-node-timeout", &timeout_ms));

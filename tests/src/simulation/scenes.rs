@@ -98,6 +98,8 @@ pub enum Scene {
     /// A shard is stopped, and an older copy takes the place of its master's directory. The replica has
     /// everything.
     OlderDirectory,
+    /// A replica that has found its directory to be older starts again before it has copied anything.
+    OlderDirectoryRestarts,
     /// A master's machine loses its power, and its replica is reset at once.
     LastCopy,
     /// A master is killed, and another master is told to take over the slots before the replica leads.
@@ -113,10 +115,19 @@ pub enum Scene {
     ArchivedFailover,
     /// The same with `write-ack local`, so that writes are lost that the archive has.
     ArchivedLoss,
+    /// The master of a replica set hands over, again and again. Its clients notice nothing.
+    SetHandovers,
+    /// The same with two copies and a witness.
+    SetHandoversWithWitness,
+    /// The members of a replica set stop in order and start again, one after the other.
+    SetUpgrade,
+    /// The master of a replica set with a witness is cut off from the other members. Later its successor is
+    /// killed.
+    SetFailovers,
 }
 
 /// All scenes.
-pub const SCENES: [Scene; 34] = [
+pub const SCENES: [Scene; 35] = [
     Scene::IsolatedMaster,
     Scene::PatientClients,
     Scene::LoneMaster,
@@ -144,6 +155,7 @@ pub const SCENES: [Scene; 34] = [
     Scene::NoReplicaToSpare,
     Scene::CopyBesideMaster,
     Scene::OlderDirectory,
+    Scene::OlderDirectoryRestarts,
     Scene::LastCopy,
     Scene::SlotsGivenUp,
     Scene::HungMaster,
@@ -161,6 +173,8 @@ impl Scene {
             | Self::ReplicaDiesWhileJoining
             | Self::LeftAloneWithoutData
             | Self::HandOverOfThree => Layout::Triples,
+            Self::SetHandovers | Self::SetUpgrade => Layout::ThreeCopies,
+            Self::SetHandoversWithWitness | Self::SetFailovers => Layout::TwoCopiesAndWitness,
             _ => Layout::Pairs,
         }
     }
@@ -174,6 +188,9 @@ impl Simulation {
     pub fn play(&mut self, scene: Scene, switch: Option<Switch>) -> Result<String, String> {
         if let Some(switch) = switch {
             sabotage::set(switch, true);
+        }
+        if self.layout.is_replica_set() {
+            return self.play_on_replica_set(scene);
         }
         let may_lose = scene == Scene::ArchivedLoss;
         if may_lose || matches!(scene, Scene::ArchivedMoves | Scene::ArchivedFailover) {
@@ -249,6 +266,12 @@ impl Simulation {
                 self.set_isolated_from_nodes(master, true);
                 self.run_for(Duration::from_millis(6000));
                 self.set_isolated_from_nodes(master, false);
+            }
+            Scene::SetHandovers
+            | Scene::SetHandoversWithWitness
+            | Scene::SetUpgrade
+            | Scene::SetFailovers => {
+                unreachable!("a replica set has played it")
             }
             Scene::ArchivedLoss => {
                 self.ask(master, "CONFIG SET write-ack local")?;
@@ -379,6 +402,7 @@ impl Simulation {
             Scene::NoReplicaToSpare => self.be_without_replica(master, replica)?,
             Scene::CopyBesideMaster => self.start_copy_beside(master)?,
             Scene::OlderDirectory => self.restore_older_directory(master, replica),
+            Scene::OlderDirectoryRestarts => self.restart_on_older_directory(replica)?,
             Scene::LastCopy => self.reset_last_copy(master, replica)?,
             Scene::SlotsGivenUp => self.give_up_slots(master, other),
             Scene::HungMaster => self.hang(master)?,
@@ -484,14 +508,6 @@ impl Simulation {
             self.check_at_end(&load)?;
         }
         Ok(format!("{} operations were answered", load.progress.answered.get()))
-    }
-
-    /// Lets time pass until something is so, for at most this time.
-    fn run_until(&mut self, patience: Duration, is_so: impl Fn(&Self) -> bool) {
-        let end = self.elapsed() + patience;
-        while self.elapsed() < end && !is_so(self) {
-            self.step();
-        }
     }
 
     /// Lets time pass until this text is in the trace. Returns whether it was found in time.

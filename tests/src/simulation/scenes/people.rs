@@ -14,11 +14,6 @@ use crate::client::Reply;
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
 
 impl Simulation {
-    fn run_for_a_moment(&mut self, millis: std::ops::Range<u64>) {
-        let millis = self.rng.u64(millis);
-        self.run_for(Duration::from_millis(millis));
-    }
-
     /// Starts a copy of a master's directory while the master serves.
     pub(super) fn start_copy_beside(&mut self, master: usize) -> Result<(), String> {
         self.back_up(master);
@@ -38,6 +33,26 @@ impl Simulation {
         self.put_back(master);
         self.restart(master);
         self.restart(replica);
+    }
+
+    /// Starts a replica on a directory of an earlier start. As soon as it has noted that, it is killed.
+    pub(super) fn restart_on_older_directory(&mut self, replica: usize) -> Result<(), String> {
+        self.back_up(replica);
+        self.kill(replica);
+        self.restart(replica);
+        self.run_for_a_moment(2000..3000);
+        self.kill(replica);
+        self.put_back(replica);
+        self.restart(replica);
+        let is_noted = |this: &Self| {
+            this.nodes[replica].store().is_some_and(|store| store.directory().identity().outdated)
+        };
+        self.run_until(SETTLED_AFTER, is_noted);
+        if !is_noted(self) {
+            return Err(format!("n{replica} has not noted that its directory is older"));
+        }
+        self.kill(replica);
+        Ok(())
     }
 
     /// Cuts the power of a master whose disk is slow, and has its replica leave the cluster, before the
