@@ -82,6 +82,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     };
     let config = SharedConfig::load(source.as_ref(), &options).map_err(|error| error.to_string())?;
     let snapshot = config.snapshot().clone();
+    snapshot.check_replica_set()?;
     let users = Users::of_files(&config)?;
     logging::start(&snapshot)?;
     for line in config.not_needed() {

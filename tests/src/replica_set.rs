@@ -53,6 +53,20 @@ impl ReplicaSet {
         set
     }
 
+    /// Two members with data, of which the first one is the master, and a witness as the third.
+    pub fn formed_with_witness(suite: Suite, name: &str, options: &[&str]) -> Self {
+        let mut set = Self::stopped(suite, name, 3, options);
+        set.nodes[2].add_options(&["--witness", "yes"]);
+        set.restart_all();
+        set.form();
+        set
+    }
+
+    /// Whether a running member is a witness.
+    pub fn is_witness(&self, index: usize) -> bool {
+        self.ask(index, &["CONFIG", "GET", "witness"]).flat() == "witness yes"
+    }
+
     /// Forms the replica set of its running members. The first one becomes the master.
     pub fn form(&self) {
         assert!(self.ask(0, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]).is_ok());
@@ -60,6 +74,9 @@ impl ReplicaSet {
         for index in 1..self.nodes.len() {
             let (ip, port) = (first.ip().to_string(), first.port().to_string());
             assert!(self.ask(index, &["CLUSTER", "MEET", &ip, &port]).is_ok());
+            if self.is_witness(index) {
+                continue;
+            }
             self.wait_until("a member to join", PATIENCE, || {
                 let reply = self.ask(index, &["CLUSTER", "REPLICATE", &id]);
                 (!reply.is_ok()).then(|| reply.to_string())
@@ -105,8 +122,7 @@ impl ReplicaSet {
     /// Waits until all running members with data are in sync and vote. Returns the master.
     pub fn wait_until_settled(&self) -> usize {
         let master = self.master();
-        let has_data =
-            |index: &usize| self.ask(*index, &["CONFIG", "GET", "witness"]).flat() != "witness yes";
+        let has_data = |index: &usize| !self.is_witness(*index);
         for replica in self.running().into_iter().filter(|index| *index != master).filter(has_data) {
             self.wait_caught_up(master, replica);
         }

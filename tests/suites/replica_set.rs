@@ -2,6 +2,10 @@
 
 use holdfast_tests::cluster::Suite;
 
+#[path = "replica_set/members.rs"]
+mod members;
+#[path = "replica_set/past.rs"]
+mod past;
 #[path = "replica_set/one_redis.rs"]
 mod one_redis;
 

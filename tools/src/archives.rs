@@ -18,7 +18,7 @@ use holdfast_server::resp::quoting;
 use holdfast_server::time::utc;
 
 use crate::login::Login;
-use crate::nodes::{NodeClient, masters, parse_address};
+use crate::nodes::{NodeClient, masters, parse_address, writable_node};
 use crate::print::human_bytes;
 
 /// The node that is asked when none is named: the first one of `holdfast up`.
@@ -190,9 +190,15 @@ impl ArchiveOptions {
     /// When neither the options nor the node name an archive, or it cannot be read, or is empty.
     pub fn open(&self, node: Option<&str>) -> Result<Archive> {
         let address = self.node.as_deref().or(node).unwrap_or(DEFAULT_NODE);
-        let (host, port) = parse_address(address)?;
-        let asked = NodeClient::connect(&host, port, &self.login)
-            .and_then(|mut node| Position::ask(&mut node, "POSITION"));
+        let named = parse_address(address)?;
+        let ask = |(host, port): (String, u16)| {
+            Position::ask(&mut NodeClient::connect(&host, port, &self.login)?, "POSITION")
+        };
+        // A witness has no archive, but its master has.
+        let asked = ask(named).map(|own| match own.text("url") {
+            "" => writable_node(address, &self.login).and_then(ask).unwrap_or(own),
+            _ => own,
+        });
         let (url, asked) = match (&self.archive, asked) {
             (Some(url), asked) => {
                 (url.clone(), asked.ok().filter(|asked| is_same_url(asked.text("url"), url)))

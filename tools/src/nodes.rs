@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, bail};
 use holdfast_replication::standalone::STREAM_PORT_OFFSET;
 use holdfast_server::health::node_line::parse_fields;
 pub use holdfast_server::health::node_line::{NodeLine, address_text, parse_nodes};
@@ -126,12 +126,42 @@ impl NodeClient {
         self.connection.recv_response().map_err(|error| anyhow!("{}: {error}", self.address))
     }
 
-    /// Whether the node belongs to a cluster, or could.
+    /// Whether the node belongs to a cluster or a replica set, or could, and answers CLUSTER here. The
+    /// `service-port` of a replica set does not: it answers as a lone node.
     ///
     /// # Errors
     /// As [`Self::call`].
     pub fn is_in_cluster_mode(&mut self) -> Result<bool> {
-        Ok(self.fields(&["INFO", "cluster"])?.get("cluster_enabled").is_some_and(|enabled| enabled == "1"))
+        let info = self.fields(&["INFO", "cluster"])?;
+        if !info.contains_key("replica_set") {
+            return Ok(info.get("cluster_enabled").is_some_and(|enabled| enabled == "1"));
+        }
+        match self.call::<()>(&["CLUSTER", "MYID"]) {
+            Err(error) if error.to_string().contains("cluster support disabled") => Ok(false),
+            answer => answer.map(|()| true),
+        }
+    }
+
+    /// The name of the node's replica set; `None` when it is no member of one.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub fn replica_set(&mut self) -> Result<Option<String>> {
+        Ok(self.fields(&["INFO", "cluster"])?.remove("replica_set"))
+    }
+
+    /// For commands that are about the members of a replica set.
+    ///
+    /// # Errors
+    /// When this is a `service-port`, and as [`Self::call`].
+    pub fn check_own_port(&mut self) -> Result<()> {
+        match self.replica_set()? {
+            Some(name) if !self.is_in_cluster_mode()? => bail!(
+                "{} is a service-port of replica set {name}, which is for applications. Name a member's own port: `port` in its configuration",
+                self.address
+            ),
+            _ => Ok(()),
+        }
     }
 
     /// All nodes of the cluster, as this node knows them, at addresses that can be reached as this node was.
@@ -206,6 +236,20 @@ pub fn masters(address: &str, login: &Login) -> Result<(Vec<(String, u16)>, bool
     }
     let masters = node.cluster_nodes()?.into_iter().filter(|node| !node.slots.is_empty());
     Ok((masters.map(|node| (node.host, node.port)).collect(), true))
+}
+
+/// The master, if this is the own port of a member of a replica set: the others redirect no client. Otherwise
+/// the address itself.
+///
+/// # Errors
+/// When the node does not answer, or its replica set has no master.
+pub fn writable_node(address: &str, login: &Login) -> Result<(String, u16)> {
+    let (host, port) = parse_address(address)?;
+    if NodeClient::connect(&host, port, login)?.replica_set()?.is_none() {
+        return Ok((host, port));
+    }
+    let master = masters(address, login)?.0.pop();
+    master.with_context(|| format!("the replica set of {address} has no master: holdfast cluster create"))
 }
 
 /// A command as text, without its passwords.

@@ -19,6 +19,8 @@ use crate::print::{Colour, Painter, human_bytes, print_line, table};
 
 /// At most this many problems are shown; `--json` has all.
 const PROBLEMS_SHOWN: usize = 10;
+/// The index of the table's column `slots`.
+const SLOTS_COLUMN: usize = 2;
 /// How long a node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -72,6 +74,7 @@ pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> 
     let mut entry = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, login)?;
     // A user without the right to ask this would find all nodes dead.
     if !entry.is_in_cluster_mode()? {
+        entry.check_own_port()?;
         return Ok(ClusterState::of_lone_node(host, port, entry.fields(&["INFO", "everything"])?));
     }
     let info = entry.fields(&["CLUSTER", "INFO"])?;
@@ -137,6 +140,7 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
         0 => text += "\n",
         more => text += &format!("\n… and {more} more: holdfast status --json\n\n"),
     }
+    text.extend(summary::addresses(cluster).iter().map(|(kind, all)| format!("{kind:8} {all}\n")));
     text += &format!("copies   {}\n", summary::copies(cluster));
     text.extend(memory(&cluster.nodes).map(|memory| format!("memory   {memory}\n")));
     text.extend(disk(&cluster.nodes).map(|disk| format!("disk     {disk}\n")));
@@ -171,7 +175,12 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     if wide {
         head.extend(["node", "epoch", "written lsn", "durable lsn", "log", "writes"]);
     }
-    let rows: Vec<_> = cluster.nodes.iter().map(|node| row(node, wide)).collect();
+    let mut rows: Vec<_> = cluster.nodes.iter().map(|node| row(node, wide)).collect();
+    if cluster.replica_set.is_some() {
+        // Its users never see slots.
+        head.remove(SLOTS_COLUMN);
+        rows.iter_mut().for_each(|row| drop(row.remove(SLOTS_COLUMN)));
+    }
     text += &table(painter, &head, &rows);
     text + &ways_out(cluster)
 }

@@ -42,6 +42,16 @@ pub struct SetMember {
 }
 
 impl NodeAddress {
+    /// The name of its replica set; `None` in a cluster with several shards.
+    pub fn set_name(&self) -> Option<&str> {
+        self.replica_set.as_ref().map(|member| member.name.as_str())
+    }
+
+    /// Whether it is the witness of a replica set.
+    pub fn is_witness(&self) -> bool {
+        self.replica_set.as_ref().is_some_and(|member| member.is_witness)
+    }
+
     /// The address for clients as text for people: `10.0.0.1:7000`.
     pub fn shown(&self) -> String {
         if self.ip.contains(':') {
@@ -470,6 +480,21 @@ pub enum Refusal {
     NotJoined,
     /// CLUSTER MEET with a node that could not be reached, for this reason.
     NotReached(String),
+    /// A node and a cluster differ in the name of their replica set. `None` stands for a sharded cluster.
+    OtherReplicaSet {
+        /// The node's `replica-set`.
+        of_node: Option<String>,
+        /// That of the cluster's members.
+        of_members: Option<String>,
+    },
+    /// Slots of a replica set were to be divided, moved or removed.
+    ReplicaSetKeepsSlots,
+    /// A witness was to get slots, a master or a replica.
+    WitnessHoldsNoData,
+    /// A member that has slots, a master or replicas reported that it is a witness.
+    WitnessWithData,
+    /// CLUSTER REPLICATE in a replica set, with another member than its master.
+    ReplicateOtherMember,
 }
 
 impl fmt::Display for Refusal {
@@ -561,11 +586,33 @@ impl fmt::Display for Refusal {
                 "This node has been admitted to another cluster and cannot leave its own metadata group: its log says why. It tries again",
             ),
             Self::NotReached(why) => write!(f, "The node cannot be met: {why}"),
+            Self::OtherReplicaSet { of_node, of_members } => write!(
+                f,
+                "A node with {} cannot be in one cluster with nodes that have {}. Give all members the same replica-set",
+                directive(of_node.as_deref()),
+                directive(of_members.as_deref())
+            ),
+            Self::ReplicaSetKeepsSlots => f.write_str(
+                "The master of a replica set has all slots: they cannot be divided, moved or removed. For several masters, make a cluster and \
+                 copy the keys with `holdfast import`",
+            ),
+            Self::WitnessHoldsNoData => {
+                f.write_str("A witness only votes: it gets no slots, is no replica, and has no replicas")
+            }
+            Self::WitnessWithData => f.write_str("A member with data cannot become a witness"),
+            Self::ReplicateOtherMember => {
+                f.write_str("In a replica set every replica follows the master that has the slots: name that one")
+            }
         }
     }
 }
 
 impl core::error::Error for Refusal {}
+
+/// A node's `replica-set`, as messages name it.
+pub fn directive(set_name: Option<&str>) -> String {
+    set_name.map_or_else(|| "no `replica-set`".into(), |name| format!("`replica-set {name}`"))
+}
 
 #[cfg(test)]
 mod tests {

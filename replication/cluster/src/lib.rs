@@ -186,8 +186,8 @@ pub use in_sync_keeper::InSyncKeeper;
 pub use interface::{Destination, GroupPart, Input, Outputs, OwnRecord, Send, Settings};
 pub use join::Target;
 pub use message::{
-    Body, Header, JoinRequest, LogReport, Message, MessageCounts, MessageKind, NodeReport, SyncedLog,
-    Whereabouts,
+    Body, Header, JoinRequest, LogReport, MeetRefusal, Message, MessageCounts, MessageKind, NodeReport,
+    SyncedLog, Whereabouts,
 };
 pub use orders::{Done, Job, Order, Role, SlotContents, Work};
 pub use registry::Registry;

@@ -151,6 +151,17 @@ pub struct JoinRequest {
     pub token: u64,
 }
 
+/// Why a Meet is refused.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MeetRefusal {
+    /// Both nodes have other members, or keys.
+    TwoClusters,
+    /// A living member has the id of the node that asked.
+    IdTaken,
+    /// The refusing node has this `replica-set`, and the other one has not.
+    OtherReplicaSet(Option<String>),
+}
+
 /// The content of a message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Body {
@@ -177,8 +188,8 @@ pub enum Body {
     MeetRefused {
         /// The token of the Meet.
         token: u64,
-        /// The reason is that a living member has the receiver's id.
-        id_is_taken: bool,
+        /// The reason.
+        why: MeetRefusal,
     },
     /// The master holds writes for the handover at this epoch, and its log ends at `end`.
     HandoverReady {

@@ -8,6 +8,8 @@ mod members;
 mod slots;
 /// Changes of the metadata group.
 mod metadata_group;
+/// The changes that a replica set refuses.
+mod replica_set;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -139,6 +141,7 @@ impl Registry {
         if !self.is_founded() && !matches!(change, Change::Found { .. }) {
             return Err(Refusal::NotFounded);
         }
+        self.check_replica_set(change)?;
         match change {
             Change::Found { cluster, node } => self.found(*cluster, node),
             Change::AddNode { node, epoch, claims } => self.add_node(node, *epoch, claims),

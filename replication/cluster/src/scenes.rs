@@ -63,6 +63,8 @@ mod members;
 mod departures;
 /// Votes move while nodes are killed or stop.
 mod votes;
+/// A replica set keeps one name and one shard, and its witness gets no data.
+mod replica_sets;
 /// Users are changed while nodes are cut off.
 mod users;
 /// A hundred nodes; and random faults of all kinds.

@@ -37,7 +37,8 @@ pub fn desired_voters(
     let rank = |node: &NodeRecord| {
         let is_standby = registry.standbys.as_ref().is_some_and(|standbys| standbys.contains(&node.id));
         let votes = registry.voters.contains(&node.id);
-        (!can_vote(node.id), !votes, !is_standby, !registry.is_master(node.id), node.id)
+        let is_master = registry.is_master(node.id) && !node.address.is_witness();
+        (!can_vote(node.id), !votes, !is_standby, !is_master, node.id)
     };
     let mut zones: BTreeMap<&Zone, Vec<&NodeRecord>> = BTreeMap::new();
     for node in registry.nodes.values().filter(|n| can_vote(n.id) || registry.voters.contains(&n.id)) {

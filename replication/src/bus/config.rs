@@ -5,10 +5,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use holdfast_cluster::Registry;
+use holdfast_cluster::change::{NodeAddress, Refusal, directive};
 use holdfast_cluster::interface::Settings;
 use holdfast_cluster::stored_users::StoredUsers;
 use holdfast_cluster::view::View;
-use holdfast_ids::Zone;
+use holdfast_ids::{NodeId, Zone};
 
 use crate::links::connect::BusConnection;
 use crate::platform;
@@ -81,6 +82,25 @@ pub enum StartError {
          holdfast import --from HOST:PORT --to HOST:PORT"
     )]
     StandaloneDirectory,
+    /// The node's `replica-set` is not the one with which its directory was used.
+    #[error(
+        "this directory belongs to a node with {before}, and the node is started with {now}. Set it back. To change it, start new \
+         nodes with empty directories, and copy the keys with `holdfast import`; docs/replica-set.md says when that is not needed",
+        before = directive(before.as_deref()),
+        now = directive(now.as_deref())
+    )]
+    OtherReplicaSet {
+        /// The name that the registry has.
+        before: Option<String>,
+        /// The name in the configuration.
+        now: Option<String>,
+    },
+    /// `witness yes` on a directory that has data, or is meant to have some.
+    #[error(
+        "this node has `witness yes`, but its directory has keys or belongs to a member with data. Remove `witness yes`; or remove \
+         the member with `holdfast cluster remove`, start the witness with an empty directory, and add it with `holdfast cluster add`"
+    )]
+    WitnessWithData,
     /// The cluster has members on other machines, and there is no secret to tell nodes from strangers.
     #[error(
         "this node's cluster has members on other machines ({ip}), and the node has no cluster-secret. Give every node of the cluster the \
@@ -132,10 +152,29 @@ pub fn check_secret(secrets: &Secrets, registry: &Registry) -> Result<(), StartE
     }
 }
 
+/// Checks that the registry will record this node's `replica-set` and `witness`. Otherwise the node would run
+/// and never serve.
+///
+/// # Errors
+/// When it will not.
+pub fn check_own_part(registry: &Registry, me: NodeId, address: &NodeAddress) -> Result<(), StartError> {
+    registry.check_own_part(me, address).map_err(|refusal| match refusal {
+        Refusal::OtherReplicaSet { of_node, of_members } => {
+            StartError::OtherReplicaSet { before: of_members, now: of_node }
+        }
+        _ => StartError::WitnessWithData,
+    })?;
+    if registry.nodes.contains_key(&me) && registry.set_name() != address.set_name() {
+        let (before, now) = (directive(registry.set_name()), directive(address.set_name()));
+        tracing::warn!("this node had {before}, and has {now} from now on; it knows no other member");
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
-    use holdfast_cluster::change::{NodeAddress, NodeRecord};
-    use holdfast_ids::{Incarnation, NodeId, ShardId};
+    use holdfast_cluster::change::NodeRecord;
+    use holdfast_ids::{Incarnation, ShardId};
 
     use super::*;
 

@@ -3,7 +3,9 @@
 //! to the end and need a new version.
 
 use holdfast_cluster::change::{NodeAddress, NodeRecord, SetMember};
-use holdfast_cluster::message::{Body, Header, JoinRequest, LogReport, Message, NodeReport, Whereabouts};
+use holdfast_cluster::message::{
+    Body, Header, JoinRequest, LogReport, MeetRefusal, Message, NodeReport, Whereabouts,
+};
 use holdfast_ids::{ClusterId, Epoch, Incarnation, LogPoint, Lsn, NodeId, ShardId, SlotRange, Zone};
 use serde::{Deserialize, Serialize};
 
@@ -138,6 +140,14 @@ struct WhereaboutsDef {
 }
 
 #[derive(Serialize, Deserialize)]
+#[serde(remote = "MeetRefusal")]
+enum MeetRefusalDef {
+    TwoClusters,
+    IdTaken,
+    OtherReplicaSet(Option<String>),
+}
+
+#[derive(Serialize, Deserialize)]
 #[serde(remote = "Body")]
 enum BodyDef {
     Ping(#[serde(with = "super::pack")] Vec<NodeReport>),
@@ -154,7 +164,8 @@ enum BodyDef {
     },
     MeetRefused {
         token: u64,
-        id_is_taken: bool,
+        #[serde(with = "super::pack")]
+        why: MeetRefusal,
     },
     HandoverReady {
         #[serde(with = "super::pack")]
@@ -185,6 +196,7 @@ pack_as! {
     NodeRecord => NodeRecordDef,
     JoinRequest => JoinRequestDef,
     Whereabouts => WhereaboutsDef,
+    MeetRefusal => MeetRefusalDef,
     Body => BodyDef,
 }
 
@@ -285,7 +297,7 @@ mod tests {
             Body::Fail { node: NodeId([4; 20]) },
             Body::Meet(request),
             Body::Welcome { token: 77, seeds: vec![record(), record()] },
-            Body::MeetRefused { token: 77, id_is_taken: true },
+            Body::MeetRefused { token: 77, why: MeetRefusal::OtherReplicaSet(Some("main".into())) },
             Body::HandoverReady {
                 shard: ShardId([1; 20]),
                 epoch: Epoch(2),

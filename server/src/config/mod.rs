@@ -8,6 +8,8 @@ pub mod key_events;
 pub mod value_kind;
 /// The typed configuration that the server reads.
 pub mod settings;
+/// The directives of a replica set that make no sense together.
+mod replica_set;
 /// The table of all directives: what each may hold, and whether holdfast needs it.
 pub mod directives;
 /// Reads the lines of files, of the command line and of standard input, each with its place.

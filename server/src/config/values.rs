@@ -38,6 +38,10 @@ impl Values {
         let mut config = Config::read(|name| port(name).unwrap_or_else(|| text(name)));
         // A replica set is a cluster of one shard.
         config.cluster_enabled |= config.is_replica_set();
+        // A witness has nothing to upload, also if it shares the other members' file.
+        if config.witness {
+            config.archive.clear();
+        }
         config
     }
 

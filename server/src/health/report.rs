@@ -37,8 +37,14 @@ pub struct Node {
     pub port: u16,
     /// The machine (`cluster-zone`) that it is on.
     pub machine: String,
-    /// `master` or `replica`
+    /// `master` or `replica`; in a replica set also `witness`, or `idle` for a member that has no part yet.
     pub role: &'static str,
+    /// It is a member of a replica set.
+    #[serde(skip)]
+    pub is_of_replica_set: bool,
+    /// It votes and holds no data.
+    #[serde(skip)]
+    pub is_witness: bool,
     /// Its master's ID, when it is a replica.
     pub master: Option<String>,
     /// The slots that it serves as master.
@@ -160,6 +166,17 @@ pub struct Shard {
     pub machines: BTreeSet<String>,
     /// The number of these machines that have a node which may lead.
     pub leading_machines: usize,
+}
+
+/// How applications reach a replica set.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct ReplicaSet {
+    /// Its `replica-set`.
+    pub name: String,
+    /// The members' addresses that lead to the master.
+    pub service_addresses: Vec<String>,
+    /// The members' addresses that answer as a Sentinel.
+    pub sentinel_addresses: Vec<String>,
 }
 
 /// Something that needs attention.

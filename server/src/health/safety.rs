@@ -79,7 +79,33 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
             remedy: vec![remedy],
         })
     });
-    of_nodes.chain(placement::doubled(nodes)).chain(placement::alone(nodes)).collect()
+    let of_all = of_nodes.chain(of_replica_set(nodes));
+    of_all.chain(placement::doubled(nodes)).chain(placement::alone(nodes)).collect()
+}
+
+/// What a replica set lacks for a failover, although its members are well.
+fn of_replica_set(nodes: &[Node]) -> Vec<Problem> {
+    let Some(master) = nodes.iter().find(|node| node.is_of_replica_set && !node.slots.is_empty()) else {
+        return Vec::new();
+    };
+    let add =
+        |new: &str| vec![format!("holdfast cluster add {new} --host {} --port {}", master.host, master.port)];
+    let with_data = || nodes.iter().filter(|node| !node.is_witness);
+    let idle = with_data().filter(|node| node.is_alive && node.master.is_none() && node.slots.is_empty());
+    let of_idle = idle.map(|node| Problem {
+        node: Some(node.address.clone()),
+        what: "it is a member, but holds no copy and is no witness".to_owned(),
+        remedy: add(&node.address),
+    });
+    let lack = match (nodes.len(), with_data().count()) {
+        (1, _) => Some("the replica set has only 1 member: a failover needs three"),
+        (2, _) => Some("the replica set has only 2 members: a failover needs three"),
+        (_, 1) => Some("only the master holds data: they are lost with it"),
+        _ => None,
+    };
+    of_idle
+        .chain(lack.map(|what| Problem { node: None, what: what.to_owned(), remedy: add("NEW:PORT") }))
+        .collect()
 }
 
 type Found = Option<(String, String)>;
@@ -113,6 +139,9 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
         () if begins("BUSY") => "wait, or on it: SCRIPT KILL",
         () if is_down(Cause::SlotUnassigned) && nodes.len() == 1 => {
             "it is in no cluster: holdfast cluster create, or add it to one: holdfast cluster add"
+        }
+        () if is_down(Cause::SlotUnassigned) && node.is_of_replica_set => {
+            "the replica set has no master: holdfast cluster create, with all its members"
         }
         () if is_down(Cause::SlotUnassigned) => "give the slots a master: CLUSTER ADDSLOTSRANGE",
         () if begins("DOWN") && nodes.iter().all(|node| node.is_alive) => {
@@ -158,7 +187,11 @@ fn memory(node: &Node) -> Found {
         100.. => format!("memory is full ({used} of {max}): writes are refused"),
         _ => format!("memory is {percent} % full ({used} of {max}): at 100 % writes are refused"),
     };
-    Some((what, "raise maxmemory, delete keys, or add a master: holdfast cluster add".to_owned()))
+    let remedy = match node.is_of_replica_set {
+        true => "raise maxmemory on all members with data, or delete keys",
+        false => "raise maxmemory, delete keys, or add a master: holdfast cluster add",
+    };
+    Some((what, remedy.to_owned()))
 }
 
 fn disk(node: &Node) -> Found {
@@ -212,7 +245,7 @@ fn secret(node: &Node) -> Found {
 }
 
 fn archive(node: &Node, nodes: &[Node]) -> Found {
-    let own = &node.figures.as_ref()?.archive;
+    let own = &node.figures.as_ref().filter(|_| !node.is_witness)?.archive;
     let urls = || {
         nodes
             .iter()

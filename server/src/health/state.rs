@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::node_line::{Fields, NodeLine, parse_parts};
 use super::report::{
     ANOTHER_NODE, Archive, CUT_OFF, Figures, HANGS, HANGS_FIELD, LACKS_WRITES, NOT_PROMOTED, Node,
-    OTHER_PASSWORD, Problem, Shard, TOO_FEW_REPLICAS,
+    OTHER_PASSWORD, Problem, ReplicaSet, Shard, TOO_FEW_REPLICAS,
 };
 use super::safety;
 use crate::platform;
@@ -42,6 +42,8 @@ pub type Answer = Result<Fields, NoAnswer>;
 pub struct ClusterState {
     /// All slots are served, and nothing needs attention.
     pub is_well: bool,
+    /// The replica set that the nodes are; `None` for a sharded cluster and a lone node.
+    pub replica_set: Option<ReplicaSet>,
     /// What needs attention.
     pub problems: Vec<Problem>,
     /// The copies of each shard that has slots.
@@ -140,12 +142,20 @@ impl ClusterState {
                 format!("{there} of {} voters answer and can vote, which is no majority", voting.len());
             (!has_majority).then_some(reason)
         };
+        let list = |name: &str| get(name).split_terminator(',').map(str::to_owned).collect();
+        let replica_set = info.get("cluster_replica_set").map(|name| ReplicaSet {
+            name: name.clone(),
+            service_addresses: list("cluster_service_addresses"),
+            sentinel_addresses: list("cluster_sentinel_addresses"),
+        });
         let mut nodes: Vec<Node> = lines
             .iter()
             .zip(&answers)
             .map(|(line, answer)| Node {
                 is_alive: alive.contains(line.id.as_str()),
                 votes: voting.contains(&line.id.as_str()),
+                role: role(line, replica_set.is_some()),
+                is_of_replica_set: replica_set.is_some(),
                 ..node(line, answer, &all, &alive, in_sync.get(&line.id), has_majority)
             })
             .collect();
@@ -154,6 +164,7 @@ impl ClusterState {
             let is_marked = || lines.iter().any(|line| line.id == node.id && line.has("insync"));
             let may_lack_writes = all.get(&node.id).and_then(|own| own.get("log_may_lack_writes"));
             node.is_copy = node.is_alive
+                && !node.is_witness
                 && may_lack_writes.is_none_or(|may| may != "1")
                 && (node.master.is_none() || is_in_sync() || is_marked());
         }
@@ -161,7 +172,8 @@ impl ClusterState {
             let master = node.master.as_ref().unwrap_or(&node.id);
             let first =
                 lines.iter().find(|line| line.id == *master).map(|line| (line.port, line.host.clone()));
-            (first, master.clone(), node.master.is_some(), node.address.clone())
+            let is_apart = node.is_of_replica_set && node.master.is_none() && node.slots.is_empty();
+            (is_apart, first, master.clone(), node.master.is_some(), node.address.clone())
         };
         nodes.sort_by_key(place);
         let slots_assigned = lines.iter().map(NodeLine::slot_count).sum();
@@ -187,6 +199,7 @@ impl ClusterState {
         let shards = safety::shards(&nodes);
         Self {
             is_well: down_reason.is_none() && slots_assigned == 16_384 && problems.is_empty(),
+            replica_set,
             problems,
             machines_that_may_fail: safety::machines_that_may_fail(&nodes, &shards),
             shards,
@@ -199,6 +212,15 @@ impl ClusterState {
             voter_zones: get("cluster_metadata_voter_zones"),
             nodes,
         }
+    }
+}
+
+fn role(line: &NodeLine, is_of_replica_set: bool) -> &'static str {
+    match () {
+        () if line.master.is_some() => "replica",
+        () if line.has("witness") => "witness",
+        () if is_of_replica_set && line.slots.is_empty() => "idle",
+        () => "master",
     }
 }
 
@@ -239,7 +261,7 @@ fn node(
         host: line.host.clone(),
         port: line.port,
         machine: own.and_then(|own| own.get("cluster_my_zone")).unwrap_or(&line.host).clone(),
-        role: if line.master.is_some() { "replica" } else { "master" },
+        is_witness: line.has("witness"),
         master: line.master.clone(),
         slots: line.slots.clone(),
         epoch: line.epoch.clone(),
@@ -481,6 +503,29 @@ mod tests {
         assert_eq!(of("role:master"), ("master", "ok".into(), true));
         assert_eq!(of("role:slave master_link_status:up"), ("replica", "follows".into(), true));
         assert_eq!(of("role:slave master_link_status:down"), ("replica", "link down".into(), false));
+    }
+
+    #[test]
+    fn a_replica_set_is_well_with_a_witness_but_not_with_an_idle_member_or_only_two() {
+        let info =
+            "cluster_replica_set:main cluster_service_addresses:a:1,b:1 cluster_metadata_voters:aa,bb,cc";
+        let with = |third: &str| {
+            let answers = [
+                "sync_replica0:id=bb,in_sync=yes archive_url:s3://a archive_state:ok",
+                "master_link_status:up in_sync:1 archive_url:s3://a archive_state:ok",
+                "log_health:good",
+            ];
+            let lines = parse_nodes(&format!("{NODES}\ncc 10.0.0.0:7000@17000 {third}"));
+            let answers = answers[..lines.len()].iter().map(|text| Ok(fields(text))).collect();
+            ClusterState::of(&fields(info), lines, answers)
+        };
+        let set = with("master,witness - 0 0 0 connected");
+        assert!(set.is_well && set.machines_that_may_fail == 1, "{set:?}");
+        assert_eq!((set.nodes[2].role, set.nodes[2].is_copy, set.shards[0].copies), ("witness", false, 2));
+        assert_eq!(set.replica_set.unwrap().service_addresses, ["a:1", "b:1"]);
+        let idle = with("master - 0 0 0 connected");
+        assert!(idle.problems.iter().any(|problem| problem.what.contains("holds no copy")), "{idle:?}");
+        assert!(with("").problems[0].what.contains("only 2 members"));
     }
 
     #[test]

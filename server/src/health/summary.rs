@@ -5,9 +5,10 @@ use super::state::ClusterState;
 
 /// Are we safe? `OK`, `PROBLEM` or `DOWN`, and a line that says why.
 pub fn headline(cluster: &ClusterState) -> (&'static str, String) {
-    let served = match cluster.slots_assigned {
-        16_384 => "all slots are served".to_owned(),
-        some => format!("only {some} of 16384 slots have a master"),
+    let served = match (cluster.slots_assigned, &cluster.replica_set) {
+        (16_384, Some(set)) => format!("replica set {} serves", set.name),
+        (16_384, None) => "all slots are served".to_owned(),
+        (some, _) => format!("only {some} of 16384 slots have a master"),
     };
     match (&cluster.down_reason, cluster.problems.len()) {
         (Some(reason), _) => ("DOWN", reason.clone()),
@@ -27,6 +28,7 @@ pub fn copies(cluster: &ClusterState) -> String {
     };
     let machines = shards.iter().map(|shard| shard.machines.len()).min().unwrap_or(0);
     let copies = match fewest == most {
+        true if cluster.replica_set.is_some() => fewest.to_string(),
         true => format!("{fewest} of each shard"),
         false => format!("{fewest} of some shards, {most} of others"),
     };
@@ -39,7 +41,19 @@ pub fn copies(cluster: &ClusterState) -> String {
         1 => "any 1 machine may fail".to_owned(),
         count => format!("any {count} machines may fail at once"),
     };
-    format!("{copies}, on {machines}; {spare}")
+    let witnesses = match cluster.nodes.iter().filter(|node| node.is_witness && node.is_alive).count() {
+        0 => String::new(),
+        1 => ", and a witness".to_owned(),
+        count => format!(", and {count} witnesses"),
+    };
+    format!("{copies}, on {machines}{witnesses}; {spare}")
+}
+
+/// The addresses that applications are given for a replica set: a label and a text for each kind of port.
+pub fn addresses(cluster: &ClusterState) -> Vec<(&'static str, String)> {
+    let Some(set) = &cluster.replica_set else { return Vec::new() };
+    let kinds = [("service", &set.service_addresses), ("sentinel", &set.sentinel_addresses)];
+    kinds.into_iter().filter(|(_, all)| !all.is_empty()).map(|(kind, all)| (kind, all.join(" "))).collect()
 }
 
 /// The archive of the shard that is furthest behind, and the first moment that all shards have.

@@ -245,6 +245,11 @@ fn place(all: &mut Families, view: &View, write_ack: WriteAck) {
         .set(&[("id", &id), ("address", &address), ("machine", &me.record.zone.0), ("shard", &shard)], true);
     all.gauge("holdfast_master", "Whether the node is the master of slots")
         .set(&[("shard", &shard)], !me.slots.is_empty());
+    if let Some(member) = &me.record.address.replica_set {
+        all.gauge("holdfast_replica_set_info", "The replica set of which the node is a member")
+            .set(&[("name", &member.name)], true);
+        all.gauge("holdfast_witness", "Whether the node only votes").set(&[], member.is_witness);
+    }
     all.gauge("holdfast_write_ack_local", "Whether writes are answered before a replica has them")
         .set(&[], write_ack == WriteAck::Local);
     all.gauge(

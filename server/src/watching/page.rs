@@ -97,14 +97,16 @@ fn copies(cluster: &ClusterState) -> String {
         count => format!("{count} copies"),
     };
     let which = match cluster.shards.iter().all(|shard| shard.copies == poorest.copies) {
+        true if cluster.replica_set.is_some() => "The replica set".to_owned(),
         true => "Every shard".to_owned(),
         false => format!("Shard {}", poorest.slots.first().map_or("", String::as_str)),
     };
+    let whole = if cluster.replica_set.is_some() { "replica set" } else { "cluster" };
     let spare = match cluster.machines_that_may_fail {
         _ if cluster.down_reason.is_some() => String::new(),
-        0 => " The loss of one more machine could stop the cluster.".to_owned(),
-        1 => " The cluster survives the loss of any one machine.".to_owned(),
-        count => format!(" The cluster survives the loss of any {count} machines."),
+        0 => format!(" The loss of one more machine could stop the {whole}."),
+        1 => format!(" The {whole} survives the loss of any one machine."),
+        count => format!(" The {whole} survives the loss of any {count} machines."),
     };
     format!("{which} has {copies}.{spare}")
 }

@@ -38,7 +38,7 @@ pub struct ClusterAddress {
     #[arg(long, short, default_value_t = 7000)]
     port: u16,
     #[command(flatten)]
-    login: Login,
+    pub(super) login: Login,
 }
 
 /// Arguments of `holdfast cluster rebalance`.
@@ -63,7 +63,7 @@ pub struct AddArguments {
     /// The new node: it must run, be empty, and have the cluster's secret
     #[arg(value_name = "HOST:PORT")]
     node: String,
-    /// Add it as a replica, of a master whose copies are on other machines
+    /// In a cluster: add it as a replica, of a master whose copies are on other machines
     #[arg(long)]
     replica: bool,
 }
@@ -116,10 +116,17 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
     let mut new = NodeClient::connect(&host, port, &cluster.login).context(
         "the new node must run, and have the same login in its own files (requirepass, or a `user` line)",
     )?;
+    new.check_own_port()?;
     let id: String = new.call(&["CLUSTER", "MYID"])?;
     // What follows waits for its disk, and for the metadata group.
     new.set_answer_timeout(JOIN_TIMEOUT)?;
     let mut known = connect(cluster)?;
+    let is_replica_set = known.replica_set()?.is_some();
+    let is_witness = new.cluster_nodes()?.iter().any(|node| node.has("myself") && node.has("witness"));
+    ensure!(
+        !(is_witness && *replica),
+        "{node} has `witness yes`, so it cannot be a replica: leave out --replica"
+    );
     let is_member = |known: &mut NodeClient| -> Result<bool> {
         let nodes = known.cluster_nodes()?;
         Ok(nodes.iter().any(|node| node.id == id))
@@ -138,8 +145,10 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
     if !has_joined {
         // Every master must have the same functions. Otherwise clients of a slot that moves could not call
         // theirs any more.
-        let functions: Vec<u8> = known.call(&["FUNCTION", "DUMP"])?;
-        new.call_with::<()>(&["FUNCTION", "RESTORE"], &[&functions])?;
+        if !is_replica_set && new.replica_set()?.is_none() {
+            let functions: Vec<u8> = known.call(&["FUNCTION", "DUMP"])?;
+            new.call_with::<()>(&["FUNCTION", "RESTORE"], &[&functions])?;
+        }
         known.set_answer_timeout(JOIN_TIMEOUT)?;
         known.meet(&mut new)?;
         let began = Instant::now();
@@ -149,9 +158,16 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
             ensure!(began.elapsed() < JOIN_TIMEOUT, "{node} has not joined the cluster; its log says why");
             sleep(POLL_INTERVAL);
         }
-        writeln!(out, "{node} is a member of the cluster")?;
+        writeln!(
+            out,
+            "{node} is a member of the {}",
+            if is_replica_set { "replica set" } else { "cluster" }
+        )?;
     }
-    if *replica {
+    if is_witness {
+        return Ok(writeln!(out, "{node} is a witness: it holds no data, and votes when a vote is free")?);
+    }
+    if *replica || is_replica_set {
         return follow_a_master(cluster, &mut new, &id, out);
     }
     balance(cluster, &[], false, out)
@@ -206,8 +222,9 @@ pub fn drain(arguments: &DrainArguments, out: &mut dyn Write) -> Result<()> {
     Ok(())
 }
 
-fn connect(cluster: &ClusterAddress) -> Result<NodeClient> {
-    NodeClient::connect(&cluster.host, cluster.port, &cluster.login)
+pub(super) fn connect(cluster: &ClusterAddress) -> Result<NodeClient> {
+    let mut node = NodeClient::connect(&cluster.host, cluster.port, &cluster.login)?;
+    node.check_own_port().map(|()| node)
 }
 
 fn balance(
@@ -216,7 +233,14 @@ fn balance(
     dry_run: bool,
     out: &mut dyn Write,
 ) -> Result<()> {
-    let masters = masters(&mut connect(cluster)?, weights)?;
+    let mut known = connect(cluster)?;
+    if let Some(name) = known.replica_set()? {
+        bail!(
+            "{} is a member of replica set {name}, whose master has all slots: there is nothing to move",
+            known.address
+        );
+    }
+    let masters = masters(&mut known, weights)?;
     let moves = plan(&masters);
     let after = after(&masters, &moves);
     print_distribution(&masters, &after, out)?;

@@ -4,6 +4,12 @@
 mod accept_loss;
 /// `rebalance`, `add` and `drain`: move slots between masters.
 mod balance;
+/// `remove`: takes a member out.
+mod remove;
+/// The nodes that `create` was given.
+mod named;
+/// `create` for the members of a replica set.
+mod create_replica_set;
 /// `create`: makes one cluster of empty nodes.
 mod create;
 /// `recover`: makes a new cluster of the surviving nodes when a majority of voters is lost for good.
@@ -25,13 +31,16 @@ pub struct ClusterArguments {
 
 #[derive(Subcommand)]
 enum ClusterVerb {
-    /// Make one cluster of empty nodes, with the copies of each shard on different machines; a cluster that
-    /// exists is left as it is
+    /// Make a replica set of nodes that have replica-set; or one cluster of empty nodes, with the copies of
+    /// each shard on different machines. What exists is left as it is
     Create(create::CreateArguments),
     /// Spread the slots evenly over the masters, while they serve
     Rebalance(balance::RebalanceArguments),
-    /// Add a new master, and give it its share of the slots; or a replica, on another machine than its master
+    /// Add a member to a replica set. In a cluster: add a master, and give it its share of the slots; or a
+    /// replica, on another machine than its master
     Add(balance::AddArguments),
+    /// Remove a replica, a witness, or a master without slots, whether it runs or not
+    Remove(remove::RemoveArguments),
     /// Give all slots of a master to the others, so that it can be removed
     Drain(balance::DrainArguments),
     /// Let a node lead its shard that lacks the newest writes, when every node that had them is lost; the
@@ -51,6 +60,7 @@ pub fn cluster(arguments: &ClusterArguments, input: &mut dyn BufRead, out: &mut 
         ClusterVerb::Create(arguments) => create::create(arguments, out),
         ClusterVerb::Rebalance(arguments) => balance::rebalance(arguments, out),
         ClusterVerb::Add(arguments) => balance::add(arguments, out),
+        ClusterVerb::Remove(arguments) => remove::remove(arguments, out),
         ClusterVerb::Drain(arguments) => balance::drain(arguments, out),
         ClusterVerb::AcceptLoss(arguments) => accept_loss::accept_loss(arguments, input, out),
         ClusterVerb::Recover(arguments) => recover::recover(arguments, input, out),

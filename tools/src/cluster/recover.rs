@@ -69,6 +69,11 @@ pub(super) fn recover(
         return Ok(());
     }
     let surviving = surviving(&known.registry, me, arguments)?;
+    ensure!(
+        !surviving.iter().all(|node| known.registry.nodes[node].address.is_witness()),
+        "only witnesses are left, and they have no data. Make a new replica set of empty nodes; `holdfast restore` brings the keys from \
+         an archive or a backup"
+    );
     let voters_kept = known.registry.voters.intersection(&surviving).count();
     ensure!(
         !known.can_go_on_with(&surviving) || arguments.force,

@@ -54,18 +54,27 @@ pub fn known(known: &KnownMetadata, me: NodeId, now_ms: u64) -> String {
         utc(known.written_ms),
         ago(now_ms.saturating_sub(known.written_ms)),
     );
+    if let Some(name) = registry.set_name() {
+        let _ = writeln!(text, "The nodes are the replica set {name}.\n");
+    }
     let plain = |text: String| (text, Colour::Plain);
     let row = |record: &NodeRecord| {
         let register = registry.shards.get(&record.shard);
         let is_master = register.is_some_and(|register| register.master == record.id);
         let in_sync = register.is_some_and(|register| register.in_sync.contains(&record.id));
         let slots: Vec<SlotRange> = registry.slots.of_shard(record.shard).collect();
+        let (role, copy) = match (is_master, in_sync) {
+            _ if record.address.is_witness() => ("witness", "none"),
+            (true, _) => ("master", "in sync"),
+            (false, true) => ("replica", "in sync"),
+            (false, false) => ("replica", "behind"),
+        };
         vec![
             plain(record.id.to_string()),
             plain(address(record)),
             plain(record.zone.0.clone()),
-            plain(if is_master { "master" } else { "replica" }.into()),
-            plain(if in_sync { "in sync" } else { "behind" }.into()),
+            plain(role.into()),
+            plain(copy.into()),
             plain(if registry.voters.contains(&record.id) { "voter" } else { "" }.into()),
             plain(record.shard.to_string()[..8].into()),
             plain(register.map(|register| register.epoch.0.to_string()).unwrap_or_default()),
@@ -85,7 +94,9 @@ pub fn plan(known: &KnownMetadata, after: &Recovered, now_ms: u64) -> String {
     let registry = &known.registry;
     let mut text = String::from("\nWhat becomes of the shards:\n");
     let mut is_behind = false;
-    for shard in &after.shards {
+    // A witness has a shard of its own, in which nothing can be lost.
+    for shard in after.shards.iter().filter(|shard| registry.set_name().is_none() || !shard.slots.is_empty())
+    {
         let outcome = match shard.outcome {
             ShardOutcome::Stays { master } => format!("stays with its master {}", name(registry, master)),
             ShardOutcome::TakenOver { from, by } => {

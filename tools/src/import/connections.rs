@@ -8,12 +8,12 @@ use redis::cluster::{ClusterConnection, cluster_pipe};
 use redis::{Cmd, FromRedisValue, RedisError, RedisResult, ServerError, Value, cmd};
 
 use crate::login::Login;
-use crate::nodes::{NodeClient, address_text, parse_address};
+use crate::nodes::{NodeClient, address_text, writable_node};
 
 /// What it means that a command on the target has failed.
 pub(crate) const REFUSED: &str = "the target refused a command; keys that were copied before stay there";
 
-/// A connection to one database of a lone node or a cluster.
+/// A connection to one database of a lone node, of the master of a replica set, or of a cluster.
 pub(crate) enum Connection {
     Alone(redis::Connection),
     Cluster(Box<ClusterConnection>),
@@ -21,14 +21,15 @@ pub(crate) enum Connection {
 
 impl Connection {
     pub(super) fn connect(address: &str, login: &Login, database: i64) -> Result<Self> {
-        let (host, port) = parse_address(address)?;
+        let (host, port) = writable_node(address, login)?;
         let cannot = || {
             format!(
                 "cannot use database {database} of {address} (`databases` says how many a node has, `cluster-databases` how many a \
                  cluster has)"
             )
         };
-        if !NodeClient::connect(&host, port, login)?.is_in_cluster_mode()? {
+        let mut node = NodeClient::connect(&host, port, login)?;
+        if node.replica_set()?.is_some() || !node.is_in_cluster_mode()? {
             let mut connection = connect(&host, port, login)?;
             cmd("SELECT").arg(database).query::<()>(&mut connection).with_context(cannot)?;
             return Ok(Self::Alone(connection));

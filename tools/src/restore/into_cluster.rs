@@ -24,7 +24,7 @@ use crate::import::connections::{REFUSED, Target, answer_of, command, longest_ar
 use crate::import::extras::load_libraries;
 use crate::import::partitioned::{AT_ONCE, Listed, copy_part, is_occupied, restore_key};
 use crate::login::Login;
-use crate::nodes::{NodeClient, masters, parse_address};
+use crate::nodes::{NodeClient, NodeLine, masters, parse_address, writable_node};
 use crate::print::{counted, grouped, print_line, quoted};
 
 /// A batch has at most this many keys, and about this many bytes.
@@ -33,6 +33,8 @@ const BATCH: (usize, usize) = (1000, 4 << 20);
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Errors after which the same request may succeed.
 const PASSING: [&str; 5] = ["MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN", "LOADING"];
+/// The same, from a member of a replica set that is not the master any more.
+const PASSING_IN_REPLICA_SET: [&str; 2] = ["READONLY", "MASTERDOWN"];
 /// So many names of keys are shown.
 const EXAMPLES: usize = 3;
 /// A dry run shows so many of the keys that would come back.
@@ -66,6 +68,8 @@ struct Set {
 
 struct Sender {
     address: String,
+    /// The members of the target, if it is a replica set. They know its master after a failover.
+    members: Vec<String>,
     target: Target,
     terms: Terms,
     longest: usize,
@@ -87,8 +91,17 @@ struct Sender {
 }
 
 fn position_at(address: &str, login: &Login) -> Option<Position> {
-    let (host, port) = parse_address(address).ok()?;
+    let (host, port) = writable_node(address, login).ok()?;
     Position::ask(&mut NodeClient::connect(&host, port, login).ok()?, "POSITION").ok()
+}
+
+fn members_of_replica_set(address: &str, login: &Login) -> Result<Vec<String>> {
+    let (host, port) = parse_address(address)?;
+    let mut node = NodeClient::connect(&host, port, login)?;
+    if node.replica_set()?.is_none() || !node.is_in_cluster_mode()? {
+        return Ok(Vec::new());
+    }
+    Ok(node.cluster_nodes()?.iter().map(NodeLine::address).collect())
 }
 
 /// The cluster of this node, if the node says it.
@@ -147,6 +160,7 @@ pub(super) fn restore(
     check_databases(reading, &all, login)?;
     let mut sender = Sender {
         address: address.to_owned(),
+        members: members_of_replica_set(address, login)?,
         longest: longest_argument(&all, login),
         target: Target::new(address, login, all),
         terms,
@@ -225,9 +239,12 @@ impl Sender {
     /// Runs commands, and again while the target has no master for them. The inner error is its refusal.
     fn run(&mut self, database: i64, commands: &[Cmd]) -> Result<RedisResult<Vec<Value>>> {
         let (began, mut has_failed) = (Instant::now(), false);
+        let is_replica_set = !self.members.is_empty();
+        let passes =
+            |code: &str| PASSING.contains(&code) || is_replica_set && PASSING_IN_REPLICA_SET.contains(&code);
         loop {
             let why = match self.target.database(database).map(|connection| connection.run(commands)) {
-                Ok(Err(error)) if answer_of(&error).is_none_or(|answer| PASSING.contains(&answer.code())) => {
+                Ok(Err(error)) if answer_of(&error).is_none_or(|answer| passes(answer.code())) => {
                     error.into()
                 }
                 Ok(answer) => return Ok(answer),
@@ -251,6 +268,7 @@ impl Sender {
         let found = [self.address.clone()]
             .into_iter()
             .chain(known)
+            .chain(self.members.iter().cloned())
             .find_map(|address| Some((masters(&address, &login).ok()?.0, address)));
         if let Some((all, address)) = found {
             self.target = Target::new(&address, &login, all);

@@ -11,6 +11,8 @@
 //!   "formed": true
 //! }
 //! ```
+//!
+//! A replica set has one master with two replicas, and `"replica_set": "main"` before `formed`.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -32,6 +34,9 @@ pub(super) struct LocalClusterConfig {
     pub(super) first_port: u16,
     pub(super) masters: u16,
     pub(super) replicas: u16,
+    /// The name of the replica set; `None` for a cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) replica_set: Option<String>,
     /// Whether the cluster was formed. Until then the next `up` forms it.
     pub(super) formed: bool,
 }
@@ -65,6 +70,12 @@ impl LocalClusterConfig {
         self.first_port..self.first_port + count
     }
 
+    /// The service port and the Sentinel port of the member on `port`; `None` in a cluster.
+    pub(super) fn set_ports(&self, port: u16) -> Option<[u16; 2]> {
+        let count = self.masters * (1 + self.replicas);
+        self.replica_set.as_ref().map(|_| [port + count, port + 2 * count])
+    }
+
     pub(super) fn master_ports(&self) -> impl Iterator<Item = u16> {
         self.first_port..self.first_port + self.masters
     }
@@ -79,22 +90,29 @@ impl LocalClusterConfig {
 /// The cluster in the directory of the arguments, which must name the same nodes. If there is none: a new
 /// one.
 pub(super) fn config_for(arguments: &UpArguments) -> Result<LocalClusterConfig> {
+    let (masters, replicas) = match arguments.replica_set {
+        Some(_) => (1, 2),
+        None => (arguments.masters, arguments.replicas),
+    };
     let wanted = LocalClusterConfig {
         version: CONFIG_VERSION,
         host: arguments.host.clone(),
         first_port: arguments.port,
-        masters: arguments.masters,
-        replicas: arguments.replicas,
+        masters,
+        replicas,
+        replica_set: arguments.replica_set.clone(),
         formed: false,
     };
     let Some(found) = LocalClusterConfig::load(&arguments.dir)? else { return Ok(wanted) };
     let same = LocalClusterConfig { formed: found.formed, ..wanted };
+    let kind = match &found.replica_set {
+        Some(name) => format!("a replica set (--replica-set {name})"),
+        None => format!("a cluster of {} masters with {} replicas each", found.masters, found.replicas),
+    };
     ensure!(
         same == found,
-        "{} holds a cluster of {} masters with {} replicas each at {} from port {}; start it with these, or use another --dir",
+        "{} holds {kind} at {} from port {}; start it with these, or use another --dir",
         arguments.dir.display(),
-        found.masters,
-        found.replicas,
         found.host,
         found.first_port,
     );
@@ -122,6 +140,7 @@ mod tests {
             first_port: 7000,
             masters: 3,
             replicas: 1,
+            replica_set: None,
             formed: true,
         };
         config.save(directory.path()).unwrap();
@@ -137,6 +156,7 @@ mod tests {
             first_port: 7000,
             masters: 3,
             replicas: 2,
+            replica_set: None,
             formed: false,
         };
         let pairs: Vec<(u16, u16)> = config.replica_ports().collect();

@@ -1,6 +1,6 @@
-//! `holdfast up` and `holdfast down`: a real cluster on this machine, one process per node, each with its own
-//! directory under `--dir`. The number and the addresses of the nodes are stored there, too, so that the next
-//! `up` starts the same cluster. Modules in layer order, lowest first.
+//! `holdfast up` and `holdfast down`: a real cluster or replica set on this machine, one process per node,
+//! each with its own directory under `--dir`. The number and the addresses of the nodes are stored there, too,
+//! so that the next `up` starts the same cluster. Modules in layer order, lowest first.
 
 /// The command lines.
 mod arguments;
@@ -72,7 +72,7 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
         .partition(|port| !config.formed || arguments.dir.join(port.to_string()).join("node").exists());
     if !gone.is_empty() {
         print_line(format!(
-            "not started, because {} has no data of these nodes: {gone:?}. To replace them join new ones with redis-cli --cluster add-node",
+            "not started, because {} has no data of these nodes: {gone:?}. To replace them join new ones with holdfast cluster add",
             arguments.dir.display()
         ));
     }
@@ -81,7 +81,7 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
         "all nodes of this cluster run already (holdfast status, holdfast down)"
     );
     for &port in ports.iter().filter(|port| !running.contains_key(port)) {
-        for taken in [port, port + 10_000] {
+        for taken in [port, port + 10_000].into_iter().chain(config.set_ports(port).into_iter().flatten()) {
             if let Err(error) = TcpListener::bind((config.host.as_str(), taken)) {
                 match error.kind() {
                     ErrorKind::AddrInUse => {

@@ -56,17 +56,14 @@ impl LocalNode {
         let output = File::options().create(true).append(true).open(&log)?;
         let log_from = output.metadata()?.len();
         let mut command = Command::new(std::env::current_exe().context("cannot find the holdfast binary")?);
+        command.args(["server", "-", "--port", &port.to_string(), "--bind", &config.host]);
+        match config.replica_set.as_ref().zip(config.set_ports(port)) {
+            Some((name, [service, sentinel])) => command
+                .args(["--replica-set", name, "--service-port", &service.to_string()])
+                .args(["--sentinel-port", &sentinel.to_string()]),
+            None => command.args(["--cluster-enabled", "yes"]),
+        };
         command
-            .args([
-                "server",
-                "-",
-                "--port",
-                &port.to_string(),
-                "--bind",
-                &config.host,
-                "--cluster-enabled",
-                "yes",
-            ])
             .args(["--cluster-announce-ip", &config.host, "--dir"])
             .arg(&directory)
             .stdin(Stdio::piped())
@@ -178,7 +175,7 @@ impl LocalCluster {
                 if !*reported && let Some(status) = node.ended()? {
                     *reported = true;
                     eprintln!(
-                        "the node on port {} ended with {status}; see {}. To start it again: holdfast up --detach, from another terminal",
+                        "the node on port {} ended with {status}; see {}. To start it again: the same holdfast up with --detach, from another terminal",
                         node.port,
                         node.log.display()
                     );

@@ -7,6 +7,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::arguments::UpArguments;
 use super::cluster_file::LocalClusterConfig;
+use crate::nodes::address_text;
 use crate::print::{Colour, Painter, print_line};
 
 pub(super) struct Progress {
@@ -36,7 +37,8 @@ impl Progress {
 
 pub(super) fn print_welcome(config: &LocalClusterConfig, ports: &[u16], arguments: &UpArguments) {
     let painter = Painter::for_stdout();
-    print_line(painter.paint("cluster_state:ok", Colour::Green));
+    let serves = config.replica_set.as_ref().map(|name| format!("replica set {name} serves"));
+    print_line(painter.paint(serves.as_deref().unwrap_or("cluster_state:ok"), Colour::Green));
     let (first, last) =
         (ports.first().copied().unwrap_or_default(), ports.last().copied().unwrap_or_default());
     print_line(format!(
@@ -45,7 +47,18 @@ pub(super) fn print_welcome(config: &LocalClusterConfig, ports: &[u16], argument
         config.host,
         arguments.dir.display()
     ));
-    print_line(format!("connect:  redis-cli -c -h {} -p {first}", config.host));
+    match config.replica_set.as_ref().zip(config.set_ports(first)) {
+        Some((name, [service, _])) => {
+            let all = |kind: usize| {
+                let ports = ports.iter().filter_map(|port| config.set_ports(*port));
+                ports.map(|ports| address_text(&config.host, ports[kind])).collect::<Vec<_>>().join(" ")
+            };
+            print_line(format!("connect:  redis://{}/0", address_text(&config.host, service)));
+            print_line(format!("service:  {}; each leads to the master", all(0)));
+            print_line(format!("sentinel: {}; the master's name is {name}", all(1)));
+        }
+        None => print_line(format!("connect:  redis-cli -c -h {} -p {first}", config.host)),
+    }
     print_line(format!("status:   holdfast status --port {first}"));
     print_line(format!("logs:     {}/PORT/node.log", arguments.dir.display()));
     if arguments.detach {

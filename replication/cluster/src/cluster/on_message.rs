@@ -9,7 +9,7 @@ use crate::failure_detector::Detector;
 use crate::gossip::{self, ReportScope};
 use crate::interface::{Destination, Outputs};
 use crate::join::{Target, Verdict, seeds};
-use crate::message::{Body, Header, JoinRequest, Message, NodeReport};
+use crate::message::{Body, Header, JoinRequest, MeetRefusal, Message, NodeReport};
 use crate::node_table::Peer;
 use crate::orders::Order;
 use holdfast_ids::NodeId;
@@ -44,8 +44,15 @@ impl Cluster {
                 }
                 return;
             }
-            Body::MeetRefused { token, id_is_taken } => {
-                let refusal = if id_is_taken { Refusal::IdTaken } else { Refusal::MergeRefused };
+            Body::MeetRefused { token, why } => {
+                let refusal = match why {
+                    MeetRefusal::TwoClusters => Refusal::MergeRefused,
+                    MeetRefusal::IdTaken => Refusal::IdTaken,
+                    MeetRefusal::OtherReplicaSet(of_members) => {
+                        let of_node = self.myself.address.set_name().map(String::from);
+                        Refusal::OtherReplicaSet { of_node, of_members }
+                    }
+                };
                 if let Some(target) = self.joining.take_meeting(token) {
                     out.events.push(Event::MeetFailed { target, refusal: Some(refusal) });
                 }
@@ -162,12 +169,19 @@ impl Cluster {
         let seen = addresses::ip_seen(&request.node.address.ip, &from_ip);
         let sender = Target { ip: seen, bus_port: request.node.address.bus_port };
         if self.is_id_taken(now_ms, header, request.may_join) {
-            let refused = Body::MeetRefused { token: request.token, id_is_taken: true };
+            let refused = Body::MeetRefused { token: request.token, why: MeetRefusal::IdTaken };
             self.send(now_ms, Destination::Address(sender.clone()), refused, out);
             if let Some(target) = self.joining.take_meeting_with(&sender) {
                 out.events.push(Event::MeetFailed { target, refusal: Some(Refusal::IdTaken) });
             }
             return;
+        }
+        let set_name = self.myself.address.set_name();
+        if request.node.address.set_name() != set_name {
+            // The registry would refuse it, too, but the sender would wait in vain for the reason.
+            let why = MeetRefusal::OtherReplicaSet(set_name.map(String::from));
+            let refused = Body::MeetRefused { token: request.token, why };
+            return self.send(now_ms, Destination::Address(sender), refused, out);
         }
         if request.node.address.ip.is_empty() {
             request.node.address.ip = from_ip.unwrap_or_default();
@@ -188,7 +202,7 @@ impl Cluster {
                 self.send_meets(now_ms, out);
             }
             Verdict::Refuse => {
-                let refused = Body::MeetRefused { token: request.token, id_is_taken: false };
+                let refused = Body::MeetRefused { token: request.token, why: MeetRefusal::TwoClusters };
                 self.send(now_ms, Destination::Address(sender), refused, out);
             }
             Verdict::Ignore => {}

@@ -500,12 +500,12 @@ fn a_copy_of_a_living_member_is_not_admitted_again_and_both_sides_are_told() {
     c.step(1002, message_from(2, 1, &registry, Body::Ping(Vec::new())));
     meet(&mut c, 1003, target.clone());
     let out = c.step(1004, message_from(2, 1, &theirs, Body::Meet(request.clone())));
-    assert_eq!(answer(&out), Some(Body::MeetRefused { token: 7, id_is_taken: true }));
+    assert_eq!(answer(&out), Some(Body::MeetRefused { token: 7, why: crate::MeetRefusal::IdTaken }));
     assert_eq!(out.events, [Event::MeetFailed { target, refusal: Some(Refusal::IdTaken) }]);
     let out = c.step(1005, message_from(2, 1, &registry, Body::Meet(request)));
     assert_eq!(
         answer(&out),
-        Some(Body::MeetRefused { token: 7, id_is_taken: true }),
+        Some(Body::MeetRefused { token: 7, why: crate::MeetRefusal::IdTaken }),
         "a copy of the founder's"
     );
 }

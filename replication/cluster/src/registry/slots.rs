@@ -8,7 +8,7 @@ use holdfast_ids::{NodeId, ShardId, SlotId, SlotRange};
 use super::{Registry, ShardState};
 use crate::change::{Outcome, Refusal};
 
-fn each(ranges: &[SlotRange]) -> BTreeSet<SlotId> {
+pub(super) fn each(ranges: &[SlotRange]) -> BTreeSet<SlotId> {
     ranges.iter().flat_map(|range| range.slots()).collect()
 }
 

@@ -20,8 +20,9 @@ impl World {
         node.incarnation += 1;
         let registry = node.applied.clone();
         let zone = registry.nodes.get(&id).map(|n| n.zone.clone()).unwrap_or_default();
+        let replica_set = registry.nodes.get(&id).and_then(|n| n.address.replica_set.clone());
         let myself = OwnRecord {
-            address: record(n, "a").address,
+            address: NodeAddress { replica_set, ..record(n, "a").address },
             zone,
             incarnation: Incarnation(node.incarnation),
             no_failover: node.no_failover,

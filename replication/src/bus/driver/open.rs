@@ -12,7 +12,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use super::member_key::{kept_key, make_key};
 use super::membership::{found_cluster, random};
 use super::{Driver, as_the_core_sees};
-use crate::bus::config::{BusConfig, ServerCallbacks, StartError, check_secret};
+use crate::bus::config::{BusConfig, ServerCallbacks, StartError, check_own_part, check_secret};
 use crate::bus::remembered_logs;
 use crate::bus::services::Services;
 use crate::handle::{ClusterPart, Handle};
@@ -46,6 +46,9 @@ impl Driver {
         if store.log().epoch() >= standalone::FIRST_STANDALONE_EPOCH {
             return Err(StartError::StandaloneDirectory);
         }
+        if config.announced.address.is_witness() && store.slots().key_count() > 0 {
+            return Err(StartError::WitnessWithData);
+        }
         let start = match sabotage::is_on(Switch::IncarnationIgnored) {
             true => StartClaim { incarnation: Incarnation(1), follows: Vec::new() },
             false => own_start(&store.directory().identity()),
@@ -65,6 +68,7 @@ impl Driver {
         let group = open_group(&config, &store, &me, &book, &myself).await?;
         let group_state = group.watch();
         let registry = group_state.borrow().registry.clone();
+        check_own_part(&registry, store.node_id(), &config.announced.address)?;
         check_secret(&config.secrets, &registry)?;
         let Membership { cluster, key } = me.identity().secrets.membership();
         if config.secrets.current.is_none() && key.is_none() {

@@ -16,6 +16,8 @@ mod slot_stats;
 #[cfg(test)]
 mod tests;
 
+use holdfast_cluster::Refusal;
+
 use crate::command_table::arguments::{is, slot_number};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, Next, NodeContext};
@@ -61,6 +63,10 @@ pub fn cluster(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"help", []) => help::reply(reply, arguments),
         (b"getslotmigrations", []) => moves::get_slot_migrations(&handle, reply),
         (b"cancelslotmigrations", []) => return moves::cancel_slot_migrations(context, handle),
+        // The registry refuses a move only at its end, when the keys have been copied.
+        (b"migration" | b"migrateslots" | b"setslot", _) if !context.node.is_sharded() => {
+            return Err(CommandError::Text(Refusal::ReplicaSetKeepsSlots.to_string().into()));
+        }
         (b"migration", rest @ [_, ..]) => return moves::migration(context, handle, rest),
         (b"migrateslots", rest) => return moves::migrate_slots(context, handle, rest),
         (b"setslot", rest @ [_, _, ..]) => return moves::set_slot(context, handle, rest),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use holdfast_cluster::change::{NodeAddress, SetMember};
 use holdfast_cluster::view::{Health, NodeView, View};
 use holdfast_ids::{Lsn, NodeId};
 use holdfast_replication::Handle;
@@ -58,7 +59,24 @@ pub fn info(view: &View, handle: &Handle) -> String {
         field("cluster_my_zone", &myself.record.zone.0);
         field("cluster_can_vote", &u8::from(!myself.liveness.cannot_vote));
     }
+    if let Some(name) = view.registry.set_name() {
+        field("cluster_replica_set", &name);
+        field("cluster_service_addresses", &addresses(view, |member| member.service_port));
+        field("cluster_sentinel_addresses", &addresses(view, |member| member.sentinel_port));
+    }
     text
+}
+
+/// `host:port,…` of the members of a replica set that have this kind of port.
+fn addresses(view: &View, port_of: fn(&SetMember) -> u16) -> String {
+    let of_node = |node: &NodeView| {
+        let address = &node.record.address;
+        let port = address.replica_set.as_ref().map(port_of).filter(|port| *port != 0)?;
+        let host = if address.hostname.is_empty() { &address.ip } else { &address.hostname };
+        Some(NodeAddress { ip: host.clone(), port, ..NodeAddress::default() }.shown())
+    };
+    let all: BTreeSet<String> = view.nodes.iter().filter_map(of_node).collect();
+    Vec::from_iter(all).join(",")
 }
 
 /// CLUSTER NODES: `id ip:port@bus[,hostname] flags master ping-sent pong-recv config-epoch link-state slot …`
@@ -114,9 +132,12 @@ fn flags(node: &NodeView) -> String {
     if node.record.no_failover {
         flags.push("nofailover");
     }
-    // `insync` is holdfast's own flag. Clients only look for the flags that they know.
+    // `insync` and `witness` are holdfast's own flags. Clients only look for the flags that they know.
     if node.replica_of.is_some() && node.in_sync {
         flags.push("insync");
+    }
+    if node.record.address.is_witness() {
+        flags.push("witness");
     }
     flags.join(",")
 }

@@ -1,0 +1,93 @@
+//! The changes that a replica set refuses. These things are always true of a registry:
+//!
+//! * All members have the same `replica-set`, or none has one.
+//! * In a replica set one shard has all slots, or no shard has any.
+//! * A witness is the only member of a shard without slots. So no log is streamed to it, and no election has
+//!   it as a candidate.
+//!
+//! Slots are balanced, and replicas migrate, only between shards that have slots. So neither happens here.
+
+use alloc::string::String;
+
+use holdfast_ids::{NodeId, SLOT_COUNT, SlotRange};
+
+use super::Registry;
+use crate::change::{Change, NodeAddress, Refusal};
+
+impl Registry {
+    /// The name of this replica set; `None` for a sharded cluster.
+    pub fn set_name(&self) -> Option<&str> {
+        self.nodes.values().next()?.address.set_name()
+    }
+
+    /// Checks that a member may go on with the `replica-set` and `witness` of this address.
+    ///
+    /// Only a node that is alone may change its `replica-set`. A cluster with some of the slots cannot become
+    /// a replica set. A replica set with slots cannot become a cluster, which would hide its other databases.
+    ///
+    /// # Errors
+    /// When it may not.
+    pub fn check_own_part(&self, node: NodeId, address: &NodeAddress) -> Result<(), Refusal> {
+        let Some((shard, register)) = self.shard_of(node) else { return Ok(()) };
+        let slots_fit = match self.slots.assigned() {
+            0 => true,
+            count => count == usize::from(SLOT_COUNT) && address.replica_set.is_some(),
+        };
+        if self.nodes.len() > 1 || !slots_fit {
+            self.check_same_set(address)?;
+        }
+        if address.is_witness() && (self.slots.owns_any(shard) || register.members().count() > 1) {
+            return Err(Refusal::WitnessWithData);
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_replica_set(&self, change: &Change) -> Result<(), Refusal> {
+        let is_witness = |node| self.nodes.get(node).is_some_and(|record| record.address.is_witness());
+        match change {
+            Change::UpdateNode { node, address, .. } => self.check_own_part(*node, address),
+            Change::AddNode { node, claims, .. } => {
+                self.check_same_set(&node.address)?;
+                match self.set_name() {
+                    Some(_) if !claims.is_empty() => check_new_owner(node.address.is_witness(), claims),
+                    _ => Ok(()),
+                }
+            }
+            _ if self.set_name().is_none() => Ok(()),
+            Change::AssignSlots { node, slots } => check_new_owner(is_witness(node), slots),
+            Change::UnassignSlots { .. } | Change::MoveSlots { .. } | Change::FlushSlots { .. } => {
+                Err(Refusal::ReplicaSetKeepsSlots)
+            }
+            Change::Replicate { node, master, .. } if is_witness(node) || is_witness(master) => {
+                Err(Refusal::WitnessHoldsNoData)
+            }
+            // A replica would give up its copy for an empty one.
+            Change::Replicate { master, .. }
+                if self.slots.assigned() > 0 && self.is_master(*master) && !self.serves_slots(*master) =>
+            {
+                Err(Refusal::ReplicateOtherMember)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_same_set(&self, address: &NodeAddress) -> Result<(), Refusal> {
+        let (of_node, of_members) = (address.set_name(), self.set_name());
+        if of_node == of_members {
+            return Ok(());
+        }
+        Err(Refusal::OtherReplicaSet {
+            of_node: of_node.map(String::from),
+            of_members: of_members.map(String::from),
+        })
+    }
+}
+
+/// Slots that another shard has are never assigned again. So if all are taken at once, one shard has them.
+fn check_new_owner(is_witness: bool, slots: &[SlotRange]) -> Result<(), Refusal> {
+    match super::slots::each(slots).len() {
+        _ if is_witness => Err(Refusal::WitnessHoldsNoData),
+        count if count == usize::from(SLOT_COUNT) => Ok(()),
+        _ => Err(Refusal::ReplicaSetKeepsSlots),
+    }
+}

@@ -1,0 +1,53 @@
+//! The directives of a replica set that make no sense together.
+
+use super::settings::Config;
+
+/// The longest name of a replica set, in bytes.
+const NAME_BYTES_MAX: usize = 64;
+
+impl Config {
+    /// Checks `replica-set`, and the directives that belong to it.
+    ///
+    /// # Errors
+    /// What is wrong, and what to do.
+    pub fn check_replica_set(&self) -> Result<(), String> {
+        let name = &self.replica_set;
+        if name.is_empty() {
+            let set = [
+                ("service-port", self.service_port != 0),
+                ("sentinel-port", self.sentinel_port != 0),
+                ("witness", self.witness),
+            ];
+            return set.iter().find(|(_, is_set)| *is_set).map_or(Ok(()), |(directive, _)| {
+                Err(format!(
+                    "{directive} is for members of a replica set: add `replica-set NAME`, or remove {directive}"
+                ))
+            });
+        }
+        // Sentinel clients split events at spaces, and INFO's fields at commas.
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+        if name.len() > NAME_BYTES_MAX || !name.bytes().all(is_allowed) {
+            return Err(format!(
+                "replica-set {name:?} is refused: take up to {NAME_BYTES_MAX} letters, digits, dots, hyphens and underscores"
+            ));
+        }
+        let bus_port = match self.cluster_port {
+            0 => self.any_port().checked_add(10_000).unwrap_or(0),
+            port => port,
+        };
+        let ports = [
+            ("service-port", self.service_port),
+            ("sentinel-port", self.sentinel_port),
+            ("port", self.port),
+            ("tls-port", self.tls_port),
+            ("metrics-port", self.metrics_port),
+            ("cluster-port", bus_port),
+        ];
+        for (at, (one, port)) in ports.iter().enumerate().take(2).filter(|(_, (_, port))| *port != 0) {
+            if let Some((other, _)) = ports[at + 1..].iter().find(|(_, other)| other == port) {
+                return Err(format!("{one} and {other} are both {port}: give each a port of its own"));
+            }
+        }
+        Ok(())
+    }
+}

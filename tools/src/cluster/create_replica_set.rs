@@ -1,0 +1,125 @@
+//! `holdfast cluster create` for the members of a replica set. One of them may have keys: a lone node that
+//! grows. It becomes the master, and serves throughout. Every step can be repeated, so the same command
+//! completes an interrupted run.
+
+use std::io::Write;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_cluster::change::directive;
+use holdfast_ids::SLOT_COUNT;
+use holdfast_server::health::summary;
+
+use super::named::{Named, check_no_strangers, wait_until_all_are_known, wait_until_safe};
+
+/// Makes the replica set, and waits until it serves and its replicas are in sync.
+pub(super) fn create(nodes: &mut [Named], out: &mut dyn Write) -> Result<()> {
+    let name = common_name(nodes)?;
+    check_counts(nodes)?;
+    if is_formed(nodes)? {
+        return Ok(writeln!(out, "these nodes are the replica set {name} already; nothing was changed")?);
+    }
+    check_no_strangers(nodes)?;
+    let at = choose_master(nodes)?;
+    nodes[..=at].rotate_right(1);
+    let (master, others) = nodes.split_first_mut().context("no node was named")?;
+    if let Some(apart) =
+        others.iter().find(|other| other.members.len() > 1 && !master.knows(other) && !other.knows(master))
+    {
+        let (master, apart) = (&master.client.address, &apart.client.address);
+        bail!("{master} and {apart} are in two replica sets: run CLUSTER RESET on {apart}");
+    }
+    // The node that asks is the one that joins. So the master keeps its registry, and the users in it.
+    for other in others.iter_mut().filter(|other| other.members.len() == 1) {
+        other.client.meet(&mut master.client)?;
+    }
+    wait_until_all_are_known(nodes)?;
+    let (master, others) = nodes.split_first_mut().context("no node was named")?;
+    for other in others.iter_mut().filter(|other| !is_witness(other)) {
+        other.replicate(&master.own.id)?;
+    }
+    master.take_slots(0, u32::from(SLOT_COUNT) - 1)?;
+    writeln!(out, "master   {} on {}", master.client.address, master.machine)?;
+    for other in &*others {
+        let role = if is_witness(other) { "witness" } else { "replica" };
+        writeln!(out, "{role:8} {} on {}", other.client.address, other.machine)?;
+    }
+    let set = wait_until_safe(nodes)?;
+    for (kind, addresses) in summary::addresses(&set) {
+        writeln!(out, "{kind:8} {addresses}")?;
+    }
+    Ok(writeln!(out, "replica set {name} serves; copies: {}", summary::copies(&set))?)
+}
+
+fn is_witness(node: &Named) -> bool {
+    node.own.has("witness")
+}
+
+fn common_name(nodes: &[Named]) -> Result<String> {
+    let first = &nodes[0];
+    if let Some(other) = nodes.iter().find(|other| other.replica_set != first.replica_set) {
+        bail!(
+            "{} has {}, and {} has {}. Nothing was changed. Give all members the same replica-set",
+            first.client.address,
+            directive(first.replica_set.as_deref()),
+            other.client.address,
+            directive(other.replica_set.as_deref())
+        );
+    }
+    Ok(first.replica_set.clone().unwrap_or_default())
+}
+
+fn check_counts(nodes: &[Named]) -> Result<()> {
+    ensure!(
+        nodes.len() >= 3,
+        "a replica set needs three members or more. Two machines have only one voter, and cannot go on without it. \
+         The third may be a small machine that holds no data: `witness yes`"
+    );
+    ensure!(
+        nodes.iter().filter(|node| !is_witness(node)).count() >= 2,
+        "a replica set needs two members with data or more: a witness cannot take over. Remove `witness yes` from all but one node"
+    );
+    Ok(())
+}
+
+/// Whether there is a master, and all nodes have their parts.
+fn is_formed(nodes: &[Named]) -> Result<bool> {
+    let has_master = |node: &&Named| node.members.iter().any(|line| !line.slots.is_empty());
+    let Some(member) = nodes.iter().filter(has_master).max_by_key(|node| node.members.len()) else {
+        return Ok(false);
+    };
+    let has_part = |node: &&Named| {
+        member.knows(node) && (is_witness(node) || node.own.master.is_some() || !node.own.slots.is_empty())
+    };
+    let Some(outside) = nodes.iter().find(|node| !has_part(node)) else { return Ok(true) };
+    // As a container that has lost its volume. Its predecessor is still a member.
+    ensure!(
+        member.members.iter().all(|line| nodes.iter().any(|node| node.own.id == line.id)),
+        "{} is in a replica set that has a master, and {} has no part in it. Nothing was changed; to add that node: holdfast cluster add",
+        member.client.address,
+        outside.client.address
+    );
+    Ok(false)
+}
+
+/// The index of the node that has the data, or that an interrupted run has chosen. Else of the first one that
+/// can hold data.
+fn choose_master(nodes: &mut [Named]) -> Result<usize> {
+    let mut owners = Vec::new();
+    for (at, node) in nodes.iter_mut().enumerate().filter(|(_, node)| node.own.master.is_none()) {
+        if !node.own.slots.is_empty() || !node.client.fields(&["INFO", "keyspace"])?.is_empty() {
+            owners.push(at);
+        }
+    }
+    if let [one, other, ..] = owners[..] {
+        bail!(
+            "{} and {} both have data, or have served. Nothing was changed. Only one member can bring its data: start the others with empty \
+             directories",
+            nodes[one].client.address,
+            nodes[other].client.address
+        );
+    }
+    let followed = nodes.iter().find_map(|node| node.own.master.as_ref());
+    let chosen =
+        owners.first().copied().or_else(|| nodes.iter().position(|node| Some(&node.own.id) == followed));
+    chosen.or_else(|| nodes.iter().position(|node| !is_witness(node))).context("all nodes are witnesses")
+}

@@ -1,0 +1,159 @@
+//! The nodes that `holdfast cluster create` was given, and the steps that a cluster and a replica set share.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_cluster::voters::VOTERS;
+use holdfast_ids::SLOT_COUNT;
+use holdfast_server::health::state::ClusterState;
+
+use crate::login::Login;
+use crate::nodes::{NodeClient, NodeLine, parse_address};
+
+/// How long one step may take once all nodes answer.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long to wait for all voters. Some layouts have fewer, and serve as well.
+const VOTERS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A node that was named, as it is before anything is changed.
+pub(super) struct Named {
+    pub client: NodeClient,
+    pub own: NodeLine,
+    /// The members of its cluster.
+    pub members: Vec<NodeLine>,
+    pub machine: String,
+    /// Its `replica-set`.
+    pub replica_set: Option<String>,
+}
+
+impl Named {
+    pub fn ask(address: &str, login: &Login) -> Result<Self> {
+        let (host, port) = parse_address(address)?;
+        let mut client = NodeClient::connect(&host, port, login)?;
+        client.check_own_port()?;
+        ensure!(client.is_in_cluster_mode()?, "{address} needs `replica-set NAME`, or `cluster-enabled yes`");
+        let replica_set = client.replica_set()?;
+        let members = client.cluster_nodes()?;
+        let own = members.iter().find(|line| line.has("myself")).cloned();
+        let own = own.with_context(|| format!("{address} is still starting"))?;
+        // Without `cluster-zone` a node's machine is its address, which it learns only from other nodes.
+        let zone = client.fields(&["CLUSTER", "INFO"])?.remove("cluster_my_zone");
+        client.set_answer_timeout(STEP_TIMEOUT)?;
+        let machine = zone.filter(|zone| !zone.is_empty()).unwrap_or(host);
+        Ok(Self { client, own, members, machine, replica_set })
+    }
+
+    /// Keys of slots that go to other nodes could never be read again.
+    pub fn check_empty(&mut self) -> Result<()> {
+        ensure!(
+            self.client.fields(&["INFO", "keyspace"])?.is_empty(),
+            "{} has keys. Nothing was changed. Make the cluster of empty nodes, and bring the keys in with holdfast import",
+            self.client.address
+        );
+        Ok(())
+    }
+
+    /// Makes it a replica of the master with this id.
+    pub fn replicate(&mut self, master: &str) -> Result<()> {
+        // The voters are still changing, so the outcome of a change may not be known.
+        retry(STEP_TIMEOUT, || self.client.call(&["CLUSTER", "REPLICATE", master]))
+    }
+
+    /// Gives it these slots, unless it has some.
+    pub fn take_slots(&mut self, first: u32, last: u32) -> Result<()> {
+        retry(STEP_TIMEOUT, || {
+            if self.client.cluster_nodes()?.iter().any(|line| line.has("myself") && !line.slots.is_empty()) {
+                return Ok(());
+            }
+            self.client.call(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()])
+        })
+    }
+
+    pub fn knows(&self, other: &Self) -> bool {
+        self.members.iter().any(|line| line.id == other.own.id)
+    }
+}
+
+/// Refuses a node that is named twice.
+pub(super) fn check_distinct(nodes: &[Named]) -> Result<()> {
+    for (at, node) in nodes.iter().enumerate() {
+        if let Some(same) = nodes[..at].iter().find(|other| other.own.id == node.own.id) {
+            bail!("{} and {} are the same node", same.client.address, node.client.address);
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a node that knows another one which was not named.
+pub(super) fn check_no_strangers(nodes: &[Named]) -> Result<()> {
+    for node in nodes {
+        let is_stranger = |line: &&NodeLine| nodes.iter().all(|named| named.own.id != line.id);
+        if let Some(stranger) = node.members.iter().find(is_stranger) {
+            bail!("{} is in a cluster with {}, which was not named", node.client.address, stranger.address());
+        }
+    }
+    Ok(())
+}
+
+/// Waits until each node knows all others.
+pub(super) fn wait_until_all_are_known(nodes: &mut [Named]) -> Result<()> {
+    let total = nodes.len();
+    for node in nodes {
+        retry(STEP_TIMEOUT, || {
+            let count = node.client.cluster_nodes()?.len();
+            ensure!(count == total, "{} knows only {count} nodes; its log says why", node.client.address);
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Asks the nodes at the addresses that were named: those that they announce may need TLS.
+fn state_of(nodes: &mut [Named]) -> Result<ClusterState> {
+    let (info, lines) = (nodes[0].client.fields(&["CLUSTER", "INFO"])?, nodes[0].client.cluster_nodes()?);
+    let mut answers = Vec::new();
+    for line in &lines {
+        let node = nodes.iter_mut().find(|node| node.own.id == line.id).context("another node has joined")?;
+        let mut fields = node.client.fields(&["INFO"])?;
+        fields.extend(node.client.fields(&["CLUSTER", "INFO"])?);
+        answers.push(Ok(fields));
+    }
+    Ok(ClusterState::of(&info, lines, answers))
+}
+
+/// Waits until all nodes are well and vote. A replica may take as long as it needs, while it gets more keys.
+pub(super) fn wait_until_safe(nodes: &mut [Named]) -> Result<ClusterState> {
+    let voters = (nodes.len().min(VOTERS) - 1) | 1;
+    let began = Instant::now();
+    let (mut copied, mut copied_before) = (0, 0);
+    loop {
+        let waited = retry(STEP_TIMEOUT, || {
+            let cluster = state_of(nodes)?;
+            let unwell = || cluster.nodes.iter().filter(|node| !node.is_well);
+            copied = unwell().filter(|node| node.master.is_some()).filter_map(|node| node.keys).sum();
+            if let Some(node) = unwell().next() {
+                bail!("the nodes have joined, but {} is not well: {}", node.address, node.state);
+            }
+            let is_complete = cluster.slots_assigned == u32::from(SLOT_COUNT)
+                && (cluster.voters.len() >= voters || began.elapsed() > VOTERS_TIMEOUT);
+            ensure!(is_complete, "the nodes have joined, but not all slots are served");
+            Ok(cluster)
+        });
+        if waited.is_ok() || copied <= copied_before {
+            return waited;
+        }
+        copied_before = copied;
+    }
+}
+
+/// Tries until it succeeds, or the time is up.
+pub(super) fn retry<T>(timeout: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let began = Instant::now();
+    loop {
+        match attempt() {
+            Err(_) if began.elapsed() < timeout => sleep(Duration::from_millis(200)),
+            result => return result,
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! `holdfast cluster remove`: takes a member out, by CLUSTER FORGET. The nodes refuse that while they need
+//! its data or its vote. `redis-cli --cluster del-node` does the same, but not for a replica set.
+
+use std::io::Write;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::Args;
+
+use super::balance::{ClusterAddress, connect};
+use crate::nodes::{NodeClient, NodeLine};
+
+/// How long the nodes may take to decide. A vote may have to move first, and that waits for a node timeout.
+const FORGET_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Arguments of `holdfast cluster remove`.
+#[derive(Args)]
+pub struct RemoveArguments {
+    #[command(flatten)]
+    cluster: ClusterAddress,
+    /// The member: its address, or its ID as holdfast status --wide shows it
+    #[arg(value_name = "HOST:PORT|ID")]
+    node: String,
+}
+
+/// Removes the member.
+///
+/// # Errors
+/// When it is not found, is the master of slots, or the others refuse.
+pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
+    let RemoveArguments { cluster, node } = arguments;
+    let mut known = connect(cluster)?;
+    let (lines, is_replica_set) = (known.cluster_nodes()?, known.replica_set()?.is_some());
+    let leaving = find(&lines, node)?;
+    let first = match is_replica_set {
+        true => "First let a replica take over: CLUSTER FAILOVER on that replica",
+        false => "First give its slots away: holdfast cluster drain",
+    };
+    ensure!(leaving.slots.is_empty(), "{node} is a master that serves. {first}");
+    // A node forgets neither itself nor its master.
+    let may_forget = |line: &&NodeLine| {
+        line.id != leaving.id && line.master.as_ref() != Some(&leaving.id) && !line.has("fail")
+    };
+    let by = lines.iter().filter(may_forget).max_by_key(|line| line.has("myself"));
+    let by = by.with_context(|| format!("no other member runs that could remove {node}"))?;
+    if !by.has("myself") {
+        known = NodeClient::connect(&by.host, by.port, &cluster.login)?;
+    }
+    known.set_answer_timeout(FORGET_TIMEOUT)?;
+    known.call::<()>(&["CLUSTER", "FORGET", &leaving.id])?;
+    writeln!(out, "{node} is no member any more. If it runs, it sets its data aside: stop it")?;
+    if is_replica_set && lines.len() <= 3 {
+        writeln!(out, "fewer than three members are left, so there is no failover: holdfast cluster add")?;
+    }
+    Ok(())
+}
+
+fn find<'l>(lines: &'l [NodeLine], node: &str) -> Result<&'l NodeLine> {
+    let is_it = |line: &&NodeLine| line.is_at(node) || node.len() >= 8 && line.id.starts_with(node);
+    match lines.iter().filter(is_it).collect::<Vec<_>>()[..] {
+        [] => bail!("{node} is no member; `holdfast status --wide` lists the members"),
+        [line] => Ok(line),
+        // A member that has lost its disk, and the one that was started in its place.
+        ref all => {
+            let shown =
+                |line: &&NodeLine| format!("{}{}", line.id, if line.has("fail") { " (failed)" } else { "" });
+            bail!(
+                "several members are at {node}. Name one of them: {}",
+                Vec::from_iter(all.iter().map(shown)).join(", ")
+            )
+        }
+    }
+}
