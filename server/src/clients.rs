@@ -332,7 +332,8 @@ impl Clients {
         self.new_client(nowhere, nowhere, platform::wall_clock_ms())
     }
 
-    fn new_client(&self, address: SocketAddr, local_address: SocketAddr, now_ms: u64) -> Arc<ClientInfo> {
+    /// A client that is in no list, and does not count towards `maxclients`.
+    pub fn new_client(&self, address: SocketAddr, local_address: SocketAddr, now_ms: u64) -> Arc<ClientInfo> {
         Arc::new(ClientInfo {
             id: self.next_id.fetch_add(1, Ordering::Relaxed) + 1,
             address,

@@ -8,10 +8,24 @@ use crate::platform;
 /// failed for good.
 pub const OWN_FILES: u64 = 512;
 
+/// `sentinel-port` has room for half as many connections as `maxclients`, in addition to them.
+fn sentinel_files(config: &Config) -> u64 {
+    if config.sentinel_port == 0 { 0 } else { config.maxclients.div_ceil(2) }
+}
+
+fn wanted(config: &Config) -> u64 {
+    config.maxclients + sentinel_files(config) + 2 * OWN_FILES
+}
+
+/// The most connections to `sentinel-port`. Where the system allows too few files, they get a third of them.
+pub fn sentinel_connections_max(config: &Config) -> u64 {
+    sentinel_files(config).min(platform::raise_file_limit(wanted(config)).saturating_sub(OWN_FILES) / 3)
+}
+
 /// Raises the limit to what `maxclients` needs, as far as the system allows. With less, clients are turned
 /// away earlier.
 pub fn apply(config: &Config) {
-    let wanted = config.maxclients + 2 * OWN_FILES;
+    let wanted = wanted(config);
     let limit = platform::raise_file_limit(wanted);
     if limit < wanted {
         tracing::warn!(

@@ -100,6 +100,8 @@ pub mod archiving;
 pub mod permission;
 /// Stores changes of the users.
 pub mod user_changes;
+/// Handovers in a replica set that an operator asks for.
+pub mod handover;
 /// What such followers are sent: a file, then the log as commands.
 pub mod feed;
 /// Clients that are blocked until there is something to take.
@@ -138,6 +140,8 @@ pub mod worker_loop;
 pub mod tls;
 /// The data port.
 pub mod listener;
+/// `sentinel-port`: a member of a replica set answers as a Sentinel.
+mod sentinel;
 /// Background work: expiry, checkpoints, the scrub, limits.
 pub mod housekeeping;
 /// Stops a node without costing its clients a write.

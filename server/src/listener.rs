@@ -63,15 +63,24 @@ fn admit_client(
     let config = node.config.snapshot();
     if !has_room || node.clients.count() as u64 >= config.maxclients {
         node.stats.rejected_connections.add(1);
-        return Err("-ERR max number of clients reached\r\n");
+        return Err(TOO_MANY);
     }
-    if config.protected_mode && !address.ip().is_loopback() && node.users.table().default_user().is_open() {
+    if let Some(refusal) = protected_mode_refusal(node, address) {
         node.stats.rejected_connections.add(1);
-        return Err(PROTECTED);
+        return Err(refusal);
     }
     node.stats.connections.add(1);
     Ok(ConnectedClient::enter(node, address, local))
 }
+
+/// The error line for a client at this address, if protected mode keeps it out.
+pub fn protected_mode_refusal(node: &Node, address: SocketAddr) -> Option<&'static str> {
+    let is_protected = node.config.snapshot().protected_mode && node.users.table().default_user().is_open();
+    (is_protected && !address.ip().is_loopback()).then_some(PROTECTED)
+}
+
+/// The error line for a client for which there is no room.
+pub const TOO_MANY: &str = "-ERR max number of clients reached\r\n";
 
 const PROTECTED: &str = "-DENIED Redis is running in protected mode: this holdfast node has no password, so it serves only \
     clients on its own machine. Give it one with requirepass or ACL SETUSER default. If the network keeps strangers out, \

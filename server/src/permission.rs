@@ -25,6 +25,19 @@ pub enum Place {
     Script,
 }
 
+/// Gives the client its user's newest rights. `now_ns` was read from the monotonic clock after its requests
+/// had arrived. `false`: the connection is to be closed.
+#[inline]
+pub fn follow_users(node: &Node, session: &mut Session, now_ns: u64) -> bool {
+    session.login.set_in_doubt(node.cluster.as_ref().is_some_and(|cluster| !cluster.knew_users_at(now_ns)));
+    let ends_trial = session.login.is_on_trial() && node.is_sure_of_users();
+    let may_stay = session.follow_users(&node.users);
+    if ends_trial {
+        session.login.end_trial();
+    }
+    may_stay
+}
+
 /// Checks a command of a client for which [`Login::needs_no_check`](crate::session::Login::needs_no_check) is
 /// false.
 ///

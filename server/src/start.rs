@@ -30,7 +30,7 @@ use crate::watching::{self, Watched};
 use crate::worker::Accepted;
 use crate::{
     archiving, bus_address, bus_settings, file_limit, graceful_stop, housekeeping, huge_pages, listener,
-    logging, platform, secrets, systemd, worker_loop,
+    logging, platform, secrets, sentinel, systemd, worker_loop,
 };
 
 /// Connections of other nodes that may wait to be accepted.
@@ -259,6 +259,10 @@ fn serve(
         let with_tls = listener::bind(&snapshot.bind, snapshot.tls_port, backlog, "tls-port")?;
         listeners.extend(with_tls.into_iter().map(|listener| (listener, Some(tls.clone()))));
     }
+    let sentinel_listeners = match snapshot.sentinel_port {
+        0 => None,
+        port => Some(listener::bind(&snapshot.bind, port, backlog, "sentinel-port")?),
+    };
     platform::set_source_address(bus_settings::source_address(snapshot));
     let parts = BusParts::new(users, &store);
     let (senders, receivers): (Vec<_>, Vec<_>) = (0..workers).map(|_| mpsc::unbounded_channel()).unzip();
@@ -288,6 +292,12 @@ fn serve(
     let (expiry, heartbeat) = (node.clone(), watchdog.watch_thread("expiry"));
     let work = move || block_on(heartbeat.run(housekeeping::expire_keys(expiry)));
     threads::spawn("expiry", work).map_err(|error| format!("cannot start the expiry thread: {error}"))?;
+    if let Some(listeners) = sentinel_listeners {
+        // A thread of its own: no client of the data waits for a stranger's questions.
+        let (node, tls) = (node.clone(), tls.clone().filter(|_| snapshot.announces_tls()));
+        threads::spawn("sentinel", move || block_on(sentinel::serve(node, listeners, tls)))
+            .map_err(|error| format!("cannot start the thread of sentinel-port: {error}"))?;
+    }
     let (watched, heartbeat) = (node.clone(), watchdog.watch_thread("main"));
     let work = move || block_on(watchdog.feed_watchdog(watched));
     threads::spawn("watchdog", work)

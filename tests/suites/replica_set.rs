@@ -8,6 +8,10 @@ mod members;
 mod past;
 #[path = "replica_set/one_redis.rs"]
 mod one_redis;
+#[path = "replica_set/sentinel.rs"]
+mod sentinel;
+#[path = "replica_set/sentinel_strangers.rs"]
+mod sentinel_strangers;
 
 const SUITE: Suite = Suite {
     binary: env!("CARGO_BIN_EXE_holdfast-under-test"),

@@ -27,6 +27,8 @@ pub struct ReplicaSide {
     asked: Option<(ShardId, u64)>,
     /// When this node last gave up. A handover that is committed late is not taken up again.
     gave_up_ms: Option<u64>,
+    /// The register has shown the handover that this node tries. If it is gone again, it was aborted.
+    has_begun: bool,
     ready: Option<(Epoch, LogPoint)>,
 }
 
@@ -141,14 +143,22 @@ impl ReplicaSide {
             Some(Pending::Handover { epoch, to }) if to == me => Some(epoch),
             _ => None,
         };
+        let in_time = |asked: Option<(ShardId, u64)>| {
+            asked.is_some_and(|(_, since)| now_ms.saturating_sub(since) < HANDOVER_MS_MAX)
+        };
+        let had_begun = core::mem::replace(&mut self.has_begun, mine.is_some());
+        if had_begun && register.pending.is_none() && in_time(self.asked) {
+            // An operator has aborted it. No proposal of it can come late, so the next one may begin at once.
+            self.asked = None;
+            return ReplicaStep::GaveUp(shard);
+        }
         if mine.is_some() && self.asked.is_none() {
             // Another node began this handover (the metadata leader spreads masters, or the master stops),
             // unless this node asked for it and has given up since.
             let is_late = self.gave_up_ms.is_some_and(|then| now_ms.saturating_sub(then) < HANDOVER_MS_MAX);
             self.asked = Some((shard, if is_late { now_ms.saturating_sub(HANDOVER_MS_MAX) } else { now_ms }));
         }
-        let in_time = self.asked.is_some_and(|(_, since)| now_ms.saturating_sub(since) < HANDOVER_MS_MAX);
-        match (mine, in_time) {
+        match (mine, in_time(self.asked)) {
             (Some(epoch), true) if self.has_caught_up(epoch, shard, positions) => {
                 ReplicaStep::Propose(Change::Promote { shard, expected, master: me })
             }
@@ -337,6 +347,21 @@ mod tests {
             assert!(matches!(forced.step(&before, node, 1000), ReplicaStep::Propose(_)));
             assert_eq!(forced.step(after, node, 1001), ReplicaStep::GaveUp(shard_id(1)));
             assert_eq!(forced.step(after, node, 1002), ReplicaStep::Wait);
+        }
+    }
+
+    #[test]
+    fn a_replica_does_not_begin_an_aborted_handover_again_but_takes_the_next_one_up() {
+        let mut registry = cluster(3, 1);
+        let (shard, me, mut side) = (shard_id(1), node_id(4), ReplicaSide::default());
+        for now_ms in [1000, 1100] {
+            let expected = registry.shards[&shard].expected();
+            apply_ok(&mut registry, Change::BeginHandover { shard, expected, to: me });
+            assert_eq!(side.step(&registry, me, None, now_ms), ReplicaStep::Wait);
+            let expected = registry.shards[&shard].expected();
+            apply_ok(&mut registry, Change::AbortHandover { shard, expected });
+            assert_eq!(side.step(&registry, me, None, now_ms + 1), ReplicaStep::GaveUp(shard));
+            assert_eq!(side.step(&registry, me, None, now_ms + 2), ReplicaStep::Wait);
         }
     }
 

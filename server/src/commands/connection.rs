@@ -4,7 +4,7 @@ use crate::command_table::arguments::integer;
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, DataContext, Next, NodeContext};
 use crate::permission;
-use crate::resp::Protocol;
+use crate::resp::{Arguments, Protocol};
 use crate::session::ReplyMode;
 
 /// PING [message]
@@ -55,43 +55,62 @@ pub fn auth(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     Ok(Next::Reply)
 }
 
+/// What a client asks for with HELLO.
+pub struct Hello<'a> {
+    /// The protocol from now on.
+    pub protocol: Protocol,
+    /// A user and its password.
+    pub login: Option<(&'a [u8], &'a [u8])>,
+    /// The client's new name.
+    pub name: Option<&'a [u8]>,
+}
+
+impl<'a> Hello<'a> {
+    /// Reads the request of a client that has spoken `protocol` so far.
+    ///
+    /// # Errors
+    /// When the version or an option is unknown, or the name is not allowed.
+    pub fn parse(arguments: Arguments<'a>, mut protocol: Protocol) -> CommandResult<Self> {
+        if let Some(version) = arguments.get(1) {
+            protocol = match integer(version) {
+                Ok(2) => Protocol::Resp2,
+                Ok(3) => Protocol::Resp3,
+                Ok(_) => return Err(CommandError::Text("NOPROTO unsupported protocol version".into())),
+                Err(_) => {
+                    return Err(CommandError::Text(
+                        "ERR Protocol version is not an integer or out of range".into(),
+                    ));
+                }
+            };
+        }
+        let mut rest = arguments.get(2..).unwrap_or_default();
+        let (mut login, mut name) = (None, None);
+        while let [option, ..] = rest {
+            rest = match rest {
+                [_, user, password, rest @ ..] if option.eq_ignore_ascii_case(b"auth") => {
+                    login = Some((*user, *password));
+                    rest
+                }
+                [_, new_name, rest @ ..] if option.eq_ignore_ascii_case(b"setname") => {
+                    check_name(new_name)?;
+                    name = Some(*new_name);
+                    rest
+                }
+                _ => {
+                    let option = String::from_utf8_lossy(option);
+                    return Err(CommandError::Text(
+                        format!("ERR Syntax error in HELLO option '{option}'").into(),
+                    ));
+                }
+            };
+        }
+        Ok(Self { protocol, login, name })
+    }
+}
+
 /// HELLO [protover [AUTH username password] [SETNAME clientname]]
 pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let arguments = context.call.arguments;
-    let mut protocol = context.session.protocol;
-    if let Some(version) = arguments.get(1) {
-        protocol = match integer(version) {
-            Ok(2) => Protocol::Resp2,
-            Ok(3) => Protocol::Resp3,
-            Ok(_) => return Err(CommandError::Text("NOPROTO unsupported protocol version".into())),
-            Err(_) => {
-                return Err(CommandError::Text(
-                    "ERR Protocol version is not an integer or out of range".into(),
-                ));
-            }
-        };
-    }
-    let mut rest = arguments.get(2..).unwrap_or_default();
-    let (mut login, mut name) = (None, None);
-    while let [option, ..] = rest {
-        rest = match rest {
-            [_, user, password, rest @ ..] if option.eq_ignore_ascii_case(b"auth") => {
-                login = Some((*user, *password));
-                rest
-            }
-            [_, new_name, rest @ ..] if option.eq_ignore_ascii_case(b"setname") => {
-                check_name(new_name)?;
-                name = Some(*new_name);
-                rest
-            }
-            _ => {
-                let option = String::from_utf8_lossy(option);
-                return Err(CommandError::Text(
-                    format!("ERR Syntax error in HELLO option '{option}'").into(),
-                ));
-            }
-        };
-    }
+    let Hello { protocol, login, name } = Hello::parse(context.call.arguments, context.session.protocol)?;
     if let Some((user, password)) = login {
         permission::log_in(context.node, context.session, Some(user), password)?;
     }

@@ -177,6 +177,25 @@ pub fn configure(stream: &TcpStream, keepalive_s: u64) -> io::Result<()> {
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(idle).with_interval(interval).with_retries(3))
 }
 
+/// Limits what the system buffers for this socket, in each direction.
+///
+/// # Errors
+/// The operating system's error.
+pub fn limit_buffers(stream: &TcpStream, bytes: usize) -> io::Result<()> {
+    let socket = SockRef::from(stream);
+    socket.set_send_buffer_size(bytes)?;
+    socket.set_recv_buffer_size(bytes)
+}
+
+/// Writes a few bytes to a new connection, without waiting, and closes it.
+///
+/// # Errors
+/// The operating system's error.
+pub fn write_at_once(stream: TcpStream, bytes: &[u8]) -> io::Result<()> {
+    // tokio writes nothing before it has seen that the socket is ready.
+    SockRef::from(&stream).send(bytes).map(drop)
+}
+
 /// Whether `count` more files can be opened beside this socket, or half of the process's limit if that is
 /// less. The system gives every new file the lowest free number, so the socket's number tells how many are
 /// open.

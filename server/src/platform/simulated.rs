@@ -96,6 +96,22 @@ pub fn configure(_stream: &TcpStream, _keepalive_s: u64) -> io::Result<()> {
     Ok(())
 }
 
+/// The simulated network has its own limits.
+///
+/// # Errors
+/// Never.
+pub fn limit_buffers(_stream: &TcpStream, _bytes: usize) -> io::Result<()> {
+    Ok(())
+}
+
+/// Writes a few bytes to a new connection, without waiting, and closes it.
+///
+/// # Errors
+/// When the connection has failed.
+pub fn write_at_once(stream: TcpStream, bytes: &[u8]) -> io::Result<()> {
+    stream.try_write(bytes).map(drop)
+}
+
 /// Always: a simulated socket is not a file.
 pub fn leaves_room_for(_stream: &TcpStream, _count: u64) -> bool {
     true

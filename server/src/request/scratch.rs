@@ -18,6 +18,7 @@ use crate::command_table::LastName;
 use crate::config::Config;
 use crate::key_events::Recorder;
 use crate::node::Node;
+use crate::permission;
 use crate::platform;
 use crate::resp::Limits;
 use crate::session::Session;
@@ -94,16 +95,7 @@ impl RunScratch {
     /// turn's requests were sent before that. `false`: the connection is to be closed.
     #[inline]
     pub fn follow_users(&self, node: &Node, session: &mut Session) -> bool {
-        let now_ns = self.turn.clock.now_ns;
-        session
-            .login
-            .set_in_doubt(node.cluster.as_ref().is_some_and(|cluster| !cluster.knew_users_at(now_ns)));
-        let ends_trial = session.login.is_on_trial() && node.is_sure_of_users();
-        let may_stay = session.follow_users(&node.users);
-        if ends_trial {
-            session.login.end_trial();
-        }
-        may_stay
+        permission::follow_users(node, session, self.turn.clock.now_ns)
     }
 
     /// Whether the turn has lasted so long that the worker's other clients must get theirs.
