@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 
+use holdfast_ids::Epoch;
 use parking_lot::Mutex;
 
 use crate::command_table::RowNumber;
@@ -21,12 +22,15 @@ pub trait Unblock: Send + Sync + std::fmt::Debug {
 
     /// Ends it with this reply; `false` as above.
     fn end_with(&self, bytes: Vec<u8>) -> bool;
+
+    /// Ends it without a reply, unless the client is being served. Its request has not run then.
+    fn withdraw(&self);
 }
 
 /// The part of a client's state that other tasks may see. Most of it is written by the client's own task.
 #[derive(Debug)]
 pub struct ClientInfo {
-    /// Ascending from 1, never reused.
+    /// Never reused. A client of `service-port` keeps it on every member.
     pub id: u64,
     /// The client's address.
     pub address: SocketAddr,
@@ -99,6 +103,16 @@ pub struct ClientInfo {
     pub killed: AtomicBool,
     /// It is closed because of `client-output-buffer-limit`.
     pub is_over_output_limit: AtomicBool,
+    /// It has connected to `service-port`, of this member or of another one.
+    pub is_of_service_port: bool,
+    /// For such a client: which master has its session.
+    pub stay: Stay,
+    /// Another member has its session, and this one forwards its bytes.
+    pub is_forwarded: AtomicBool,
+    /// The member that forwards it has said that it has closed its side.
+    pub has_hung_up: AtomicBool,
+    /// It gets another client's invalidations (CLIENT TRACKING … REDIRECT).
+    pub is_redirect_target: AtomicBool,
     /// Its socket, once a worker has the connection.
     pub socket: OnceLock<SocketObserver>,
     /// Wakes the connection's task when `killed` was set, or when the task has something to do with its
@@ -165,6 +179,7 @@ impl ClientInfo {
             (is(&self.readonly), 'r'),
             (is(&self.no_evict), 'e'),
             (is(&self.no_touch), 'T'),
+            (is(&self.is_forwarded), 'F'),
         ];
         let letters: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
         if letters.is_empty() { "N".to_owned() } else { letters }
@@ -178,7 +193,24 @@ impl ClientInfo {
     /// Whether the client has disconnected, or is being disconnected. This asks the system, because the
     /// client's own task notices it later.
     pub fn has_left(&self) -> bool {
-        self.killed.load(Ordering::Acquire) || self.socket.get().is_some_and(SocketObserver::is_closed)
+        self.killed.load(Ordering::Acquire)
+            || self.has_hung_up.load(Ordering::Acquire)
+            || self.socket.get().is_some_and(SocketObserver::is_closed)
+    }
+
+    /// Whether its session can move to another master. What that one would have to tell a cache or a monitor
+    /// about the past is lost, and only a closed connection says so.
+    pub fn can_move(&self) -> bool {
+        let ties = [&self.is_monitor, &self.is_tracking, &self.is_redirect_target];
+        !ties.into_iter().any(|tie| tie.load(Ordering::Relaxed))
+    }
+
+    /// Has its session leave its master between two commands, if `is_over` says so of that master's epoch.
+    pub fn recall(&self, is_over: impl Fn(Epoch) -> bool) {
+        let recalled = |state: u64| Stay::epoch_of(state).filter(|it| is_over(*it)).map(|_| state | 1);
+        if self.stay.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, recalled).is_ok() {
+            self.wake.send();
+        }
     }
 
     /// Closes the connection soon, because of `client-output-buffer-limit`.
@@ -191,6 +223,33 @@ impl ClientInfo {
     pub fn kill(&self) {
         self.killed.store(true, Ordering::Release);
         self.wake.send();
+    }
+}
+
+/// A session's stay with one master of a replica set: the master's epoch plus 1, and in the lowest bit
+/// whether the session is recalled. They are one word, so that a late recall cannot hit the next stay.
+#[derive(Debug, Default)]
+pub struct Stay(AtomicU64);
+
+impl Stay {
+    /// Begins a stay with the master of this epoch; `None`: the session is with no master.
+    pub fn set(&self, epoch: Option<Epoch>) {
+        self.0.store(epoch.map_or(0, |epoch| (epoch.0 + 1) << 1), Ordering::SeqCst);
+    }
+
+    /// The epoch of the master that has the session.
+    pub fn epoch(&self) -> Option<Epoch> {
+        Self::epoch_of(self.0.load(Ordering::SeqCst))
+    }
+
+    /// Whether the session is to leave.
+    #[inline]
+    pub fn is_recalled(&self) -> bool {
+        self.0.load(Ordering::Acquire) & 1 == 1
+    }
+
+    fn epoch_of(state: u64) -> Option<Epoch> {
+        (state >> 1).checked_sub(1).map(Epoch)
     }
 }
 
@@ -295,12 +354,44 @@ pub struct Clients {
 }
 
 impl Clients {
+    /// For a member of a replica set. Its ids begin at a random number, because they move to other members
+    /// with their clients. They stay below 2^53, which JavaScript can hold.
+    pub fn of_member() -> Self {
+        Self { next_id: AtomicU64::new(platform::rng().u64(1..900_000) * 10_000_000_000), ..Self::default() }
+    }
+
     /// Enters a client that has just connected.
     pub fn connect(&self, address: SocketAddr, local_address: SocketAddr, now_ms: u64) -> Arc<ClientInfo> {
-        let info = self.new_client(address, local_address, now_ms);
-        self.connected.lock().insert(info.id, info.clone());
+        self.enter(self.new_client(address, local_address, now_ms))
+    }
+
+    /// The same for `service-port`. `id` is the one that the client has got from another member.
+    pub fn connect_to_service(
+        &self,
+        id: Option<u64>,
+        address: SocketAddr,
+        local_address: SocketAddr,
+        connected_at_ms: u64,
+    ) -> Arc<ClientInfo> {
+        let new = self.new_client(address, local_address, connected_at_ms);
+        new.note_activity();
+        self.enter(ClientInfo { id: id.unwrap_or(new.id), is_of_service_port: true, ..new })
+    }
+
+    fn enter(&self, mut info: ClientInfo) -> Arc<ClientInfo> {
+        let mut connected = self.connected.lock();
+        while connected.contains_key(&info.id) {
+            info.id = self.new_id();
+        }
+        let info = Arc::new(info);
+        connected.insert(info.id, info.clone());
+        drop(connected);
         self.await_login(info.id);
         info
+    }
+
+    fn new_id(&self) -> u64 {
+        self.next_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// Begins the time that a client has to log in.
@@ -329,13 +420,13 @@ impl Clients {
     /// killed.
     pub fn unlisted(&self) -> Arc<ClientInfo> {
         let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
-        self.new_client(nowhere, nowhere, platform::wall_clock_ms())
+        Arc::new(self.new_client(nowhere, nowhere, platform::wall_clock_ms()))
     }
 
     /// A client that is in no list, and does not count towards `maxclients`.
-    pub fn new_client(&self, address: SocketAddr, local_address: SocketAddr, now_ms: u64) -> Arc<ClientInfo> {
-        Arc::new(ClientInfo {
-            id: self.next_id.fetch_add(1, Ordering::Relaxed) + 1,
+    pub fn new_client(&self, address: SocketAddr, local_address: SocketAddr, now_ms: u64) -> ClientInfo {
+        ClientInfo {
+            id: self.new_id(),
             address,
             local_address,
             connected_at_ms: now_ms,
@@ -371,9 +462,14 @@ impl Clients {
             follows_redirects: AtomicBool::new(false),
             killed: AtomicBool::new(false),
             is_over_output_limit: AtomicBool::new(false),
+            is_of_service_port: false,
+            stay: Stay::default(),
+            is_forwarded: AtomicBool::new(false),
+            has_hung_up: AtomicBool::new(false),
+            is_redirect_target: AtomicBool::new(false),
             socket: OnceLock::new(),
             wake: WakeSignal::default(),
-        })
+        }
     }
 
     /// Removes a client that has disconnected.

@@ -6,7 +6,6 @@
 //! is still read then, up to `client-query-buffer-limit`, because many clients send a whole pipeline before
 //! they read the first reply.
 
-use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
@@ -20,15 +19,17 @@ use tokio::io::AsyncReadExt;
 
 use crate::blocking::Answer;
 use crate::blocking::BlockedRequest;
+use crate::certificate;
+use crate::client_stream::{FromClient, ToClient};
 use crate::config::{CertificateUser, Config};
+use crate::forwarding::messages::{Carried, Start};
 use crate::platform::sabotage::{self, Switch};
-use crate::platform::{self, ClientStream, OwnedReadHalf};
-use crate::reply_gate::{Outlet, Output};
+use crate::platform::{self, ClientStream};
+use crate::reply_gate::Outlet;
 use crate::request::{Delay, LaterReply};
 use crate::resp::RequestParser;
 use crate::session::{ReplyMode, Session};
 use crate::worker::{ConnectedClient, Worker};
-use crate::{certificate, permission};
 
 /// Input that was read and not yet run.
 mod unread;
@@ -38,6 +39,8 @@ mod turn;
 mod waiting;
 /// Feeds a Redis server that follows this node.
 mod feeding;
+/// A session that moves between the members of a replica set.
+mod moving;
 
 use unread::Unread;
 
@@ -56,6 +59,17 @@ const UNAUTHENTICATED_QUERY_BYTES_MAX: usize = 64 * 1024;
 
 /// Serves a client until it disconnects, is killed or breaks the protocol.
 pub async fn serve(worker: Rc<Worker>, stream: ClientStream, client: ConnectedClient) {
+    if let Some((input, outlet, start)) = accept(&worker, stream, &client).await {
+        run_session(worker, input, outlet, Carried { start, unread: Vec::new() }).await;
+    }
+}
+
+/// Does the TLS handshake, if there is one. `None`: it has failed, or the client was killed.
+pub async fn accept(
+    worker: &Worker,
+    stream: ClientStream,
+    client: &ConnectedClient,
+) -> Option<(FromClient, Rc<Outlet>, Start)> {
     let info = &client.info;
     let killed = async {
         while !info.killed.load(Ordering::Acquire) {
@@ -68,26 +82,40 @@ pub async fn serve(worker: Rc<Worker>, stream: ClientStream, client: ConnectedCl
             Ok(certificate) => certificate,
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 let why = format!("the TLS handshake has failed: {error}");
-                return worker.node.refused_logins.add(info.address, "", &why, platform::monotonic_ms());
+                worker.node.refused_logins.add(info.address, "", &why, platform::monotonic_ms());
+                return None;
             }
             // Health checks only connect.
-            Err(_) => return,
+            Err(_) => return None,
         },
-        () = killed => return,
+        () = killed => return None,
     };
     let (input, output) = platform::split(stream);
     info.socket.get_or_init(|| output.observer());
-    let outlet =
-        Rc::new(Outlet { stream: output, info: info.clone(), output: RefCell::new(Output::default()) });
-    let mut session = Session::new(info.clone(), worker.node.new_login());
     let kind = worker.node.config.snapshot().tls_auth_clients_user;
-    if let Some(shown) = certificate.filter(|_| kind != CertificateUser::Off) {
-        permission::log_in_by_certificate(&worker.node, &mut session, &certificate::user_names(&shown, kind));
-    }
-    let parser = RequestParser::default();
-    let unread = Unread::default();
+    let shown = certificate.filter(|_| kind != CertificateUser::Off);
+    let start = Start::New(shown.map(|shown| certificate::user_names(&shown, kind)));
+    Some((FromClient::Socket(input), Outlet::new(ToClient::Socket(output), info.clone()), start))
+}
+
+/// Runs the client's requests on this node. Returns what is to go on elsewhere if the session was recalled,
+/// and `None` if the connection has ended.
+pub async fn run_session(
+    worker: Rc<Worker>,
+    input: FromClient,
+    outlet: Rc<Outlet>,
+    Carried { start, unread }: Carried,
+) -> Option<(FromClient, Carried)> {
+    let session = Session::new(outlet.info.clone(), worker.node.new_login());
+    let (parser, unread) = (RequestParser::default(), Unread::of(unread));
     let mut connection = Connection { worker, input, outlet, session, parser, unread, input_is_over: false };
-    if let Err(error) = connection.run().await
+    let ended = match connection.begin(start) {
+        Ok(()) => connection.run().await,
+        Err(error) => Err(error),
+    };
+    let Connection { worker, input, outlet, mut session, .. } = connection;
+    let (node, info) = (&worker.node, &outlet.info);
+    if let Err(error) = &ended
         && !matches!(
             error.kind(),
             io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe | io::ErrorKind::UnexpectedEof
@@ -96,20 +124,24 @@ pub async fn serve(worker: Rc<Worker>, stream: ClientStream, client: ConnectedCl
         tracing::debug!(client = info.id, %error, "client connection failed");
     }
     if info.is_over_output_limit.load(Ordering::Relaxed) {
-        connection.worker.node.stats.output_limit_disconnections.add(1);
+        node.stats.output_limit_disconnections.add(1);
     }
-    connection.outlet.close();
-    connection.session.unwatch_all(connection.worker.node.store.slots());
-    connection.session.unsubscribe_all(&connection.worker.node.channels);
-    connection.worker.node.monitors.remove(&connection.session.info);
-    connection.session.info.killed.store(true, Ordering::Relaxed);
-    connection.worker.node.tracking.end(connection.session.info.id);
-    drop(client);
+    outlet.close();
+    session.transaction = None;
+    session.unwatch_all(node.store.slots());
+    session.unsubscribe_all(&node.channels);
+    if let Ok(Some(carried)) = ended {
+        return Some((input, *carried));
+    }
+    node.monitors.remove(info);
+    info.killed.store(true, Ordering::Relaxed);
+    node.tracking.end(info.id);
+    None
 }
 
 struct Connection {
     worker: Rc<Worker>,
-    input: OwnedReadHalf,
+    input: FromClient,
     outlet: Rc<Outlet>,
     session: Session,
     parser: RequestParser,
@@ -124,17 +156,33 @@ struct Connection {
 enum Event {
     Read(usize),
     Woken,
+    /// There is no input, and the session is to leave this node.
+    Recalled,
+}
+
+/// What follows when the requests that were read cannot go on.
+#[derive(PartialEq, Eq)]
+enum Then {
+    Read,
+    /// The connection is closed once its output is sent.
+    Close,
+    /// The session leaves this node.
+    Leave,
 }
 
 impl Connection {
-    async fn run(&mut self) -> io::Result<()> {
+    async fn run(&mut self) -> io::Result<Option<Box<Carried>>> {
         // Bytes that were run since the worker's other clients had their turn.
         let mut bytes_run = 0;
+        if !self.unread.is_empty() {
+            self.session.info.wake.send();
+        }
         while !self.input_is_over {
             self.take_in_mail().await?;
             let count = match self.event().await? {
                 Event::Read(0) => break,
                 Event::Read(count) => count,
+                Event::Recalled => return Box::pin(self.leave()).await,
                 Event::Woken if !self.session.follow_users(&self.worker.node.users) => break,
                 Event::Woken => {
                     self.drain_below(OUTPUT_PAUSE_BYTES).await?;
@@ -147,21 +195,28 @@ impl Connection {
             self.worker.node.stats.count_read(count);
             // Messages that arrived before this input are sent before its replies.
             self.take_some_mail();
-            if !self.run_unread().await? {
-                if self.session.follower.has_asked {
-                    Box::pin(self.feed()).await?;
+            match self.run_unread().await? {
+                Then::Read => {}
+                Then::Leave => return Box::pin(self.leave()).await,
+                Then::Close => {
+                    if self.session.follower.has_asked {
+                        Box::pin(self.feed()).await?;
+                    }
+                    break;
                 }
-                break;
             }
             bytes_run += count;
             if bytes_run >= SHARED_BYTES {
                 // More input is probably waiting. The worker's other clients go first.
                 bytes_run = 0;
                 tokio::task::yield_now().await;
+                if self.session.info.stay.is_recalled() {
+                    return Box::pin(self.leave()).await;
+                }
             }
         }
         self.input_is_over = true;
-        self.drain_below(0).await
+        self.drain_below(0).await.map(|()| None)
     }
 
     /// Waits for input, or until another task wakes this one. The input is in `unread` or in the worker's
@@ -183,14 +238,17 @@ impl Connection {
             if let Poll::Ready(read) = pin!(input.read_buf(&mut buffer.limit(most))).poll(context) {
                 return Poll::Ready(read.map(Event::Read));
             }
-            session.info.wake.poll_received(context).map(|()| Ok(Event::Woken))
+            match session.info.wake.poll_received(context) {
+                Poll::Ready(()) => Poll::Ready(Ok(Event::Woken)),
+                Poll::Pending if session.info.stay.is_recalled() => Poll::Ready(Ok(Event::Recalled)),
+                Poll::Pending => Poll::Pending,
+            }
         })
         .await
     }
 
-    /// Runs all complete requests that were read. `false`: the connection is to be closed once its output is
-    /// sent.
-    async fn run_unread(&mut self) -> io::Result<bool> {
+    /// Runs all complete requests that were read. A recalled session leaves where it would have to wait.
+    async fn run_unread(&mut self) -> io::Result<Then> {
         loop {
             let reason = self.run_requests();
             self.submit();
@@ -201,9 +259,9 @@ impl Connection {
                         self.session.info.note_activity();
                     }
                     self.check_query_buffer()?;
-                    return Ok(true);
+                    return Ok(Then::Read);
                 }
-                StopReason::Close => return Ok(false),
+                StopReason::Close => return Ok(Then::Close),
                 // The worker's other clients go first, and the reply gate writes the log and sends the
                 // replies.
                 StopReason::EndOfTurn => tokio::task::yield_now().await,
@@ -216,15 +274,26 @@ impl Connection {
                     let max = output_max(&self.session, &self.worker.node.config.snapshot());
                     self.drain_below(max / 2).await?;
                 }
-                StopReason::Later(LaterReply { reply, row, ends_with_client, is_wanted }) => {
-                    let Some(answer) = self.while_connected(reply, ends_with_client).await? else {
-                        return Ok(false);
+                StopReason::Later(LaterReply { reply, row, ends_with_client, is_wanted }, unrun) => {
+                    let waited = self.while_connected(reply, ends_with_client, unrun.is_some()).await?;
+                    let answer = match waited {
+                        Ok(answer) => answer,
+                        Err(then) => {
+                            self.session.info.replica_wait.done();
+                            self.run_again(is_wanted);
+                            return Ok(then);
+                        }
                     };
+                    self.unread.run(unrun.unwrap_or(0));
                     let Answer { bytes, point } = answer;
                     if point.lsn > Lsn::ZERO && self.worker.node.store.log().positions().has_dropped(point) {
                         return Err(disconnected());
                     }
                     self.worker.node.stats.count_late_reply(row, &bytes);
+                    if self.session.info.is_of_service_port && bytes.starts_with(b"-CLUSTERDOWN ") {
+                        // It is not known what has come of the request, and a close says just that.
+                        return Ok(Then::Close);
+                    }
                     if is_wanted {
                         let mut output = self.outlet.output.borrow_mut();
                         output.bytes.extend_from_slice(&bytes);
@@ -232,9 +301,11 @@ impl Connection {
                     }
                 }
                 StopReason::Blocked(mut waiting, length) => {
-                    let ended =
-                        self.while_connected(Box::pin(async move { (waiting.wait().await, waiting) }), true);
-                    let Some((answer, waiting)) = ended.await? else { return Ok(false) };
+                    let waits = Box::pin(async move { (waiting.wait().await, waiting) });
+                    let (answer, waiting) = match self.while_connected(waits, true, false).await? {
+                        Ok(ended) => ended,
+                        Err(then) => return Ok(then),
+                    };
                     match answer {
                         Some(answer) => {
                             self.unread.run(length);
@@ -253,8 +324,9 @@ impl Connection {
                         }
                         None => {
                             self.session.queue_position = Some(waiting.queue_position());
-                            if !waiting.is_wanted && self.session.reply_mode == ReplyMode::On {
-                                self.session.reply_mode = ReplyMode::Skip;
+                            self.run_again(waiting.is_wanted);
+                            if self.session.info.stay.is_recalled() {
+                                return Ok(Then::Leave);
                             }
                         }
                     }
@@ -263,11 +335,18 @@ impl Connection {
                     // A client that closed its side earlier may still be reading replies, and this wait has
                     // an end.
                     let ends_with_client = !self.input_is_over;
-                    let Some(()) = self.while_connected(released, ends_with_client).await? else {
-                        return Ok(false);
-                    };
+                    if let Err(then) = self.while_connected(released, ends_with_client, true).await? {
+                        return Ok(then);
+                    }
                 }
             }
+        }
+    }
+
+    /// The request that has waited is going to run again. CLIENT REPLY SKIP still counts for it.
+    fn run_again(&mut self, is_wanted: bool) {
+        if !is_wanted && self.session.reply_mode == ReplyMode::On {
+            self.session.reply_mode = ReplyMode::Skip;
         }
     }
 
@@ -392,8 +471,9 @@ enum StopReason {
     OutputIsFull,
     /// The client gets a message that its last request has published. That comes before the next reply.
     OwnMessage,
-    /// The reply to the last request comes later.
-    Later(LaterReply),
+    /// The reply to a request comes later. With a length in bytes, the request counts as run only then, and
+    /// may run again on another master. Otherwise it has run.
+    Later(LaterReply, Option<usize>),
     /// The next request, of this length in bytes, is blocked until there is something to take. It counts as
     /// run once it has its answer.
     Blocked(Box<BlockedRequest>, usize),

@@ -38,6 +38,12 @@ pub mod stats;
 pub mod mailbox;
 /// The connected clients.
 pub mod clients;
+/// Clients' connections between two members of a replica set.
+pub mod forwarding;
+/// A client's socket, or its channel from another member.
+pub mod client_stream;
+/// Where `service-port` leads.
+pub mod service_state;
 /// Memory of all clients together, and its limit.
 pub mod client_memory;
 /// Subscriptions, and the messages for subscribers.
@@ -134,6 +140,8 @@ pub mod worker;
 mod certificate;
 /// One client's connection.
 pub mod connection;
+/// `service-port`: leads to the master of a replica set.
+pub mod service;
 /// Runs a worker and its connections.
 pub mod worker_loop;
 /// TLS for clients' connections.

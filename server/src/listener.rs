@@ -1,16 +1,18 @@
-//! The data port: accepts connections and hands them to the workers in turn.
+//! The ports for clients: accepts connections and hands them to the workers in turn.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use holdfast_replication::links::connect::BusConnection;
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::task::JoinSet;
 
+use crate::config::Config;
 use crate::file_limit::OWN_FILES;
 use crate::node::Node;
 use crate::platform::{self, Bound};
+use crate::service_state::{Course, Way};
 use crate::tls::Tls;
 use crate::worker::{Accepted, ConnectedClient};
 
@@ -50,42 +52,6 @@ pub fn bind(addresses: &[String], port: u16, backlog: i32, option: &str) -> Resu
     Ok(listeners)
 }
 
-/// Enters a new client. `has_room`: the process can open enough files beside this connection.
-///
-/// # Errors
-/// The error line for a client that is turned away.
-fn admit_client(
-    node: &Arc<Node>,
-    address: SocketAddr,
-    local: SocketAddr,
-    has_room: bool,
-) -> Result<ConnectedClient, &'static str> {
-    let config = node.config.snapshot();
-    if !has_room || node.clients.count() as u64 >= config.maxclients {
-        node.stats.rejected_connections.add(1);
-        return Err(TOO_MANY);
-    }
-    if let Some(refusal) = protected_mode_refusal(node, address) {
-        node.stats.rejected_connections.add(1);
-        return Err(refusal);
-    }
-    node.stats.connections.add(1);
-    Ok(ConnectedClient::enter(node, address, local))
-}
-
-/// The error line for a client at this address, if protected mode keeps it out.
-pub fn protected_mode_refusal(node: &Node, address: SocketAddr) -> Option<&'static str> {
-    let is_protected = node.config.snapshot().protected_mode && node.users.table().default_user().is_open();
-    (is_protected && !address.ip().is_loopback()).then_some(PROTECTED)
-}
-
-/// The error line for a client for which there is no room.
-pub const TOO_MANY: &str = "-ERR max number of clients reached\r\n";
-
-const PROTECTED: &str = "-DENIED Redis is running in protected mode: this holdfast node has no password, so it serves only \
-    clients on its own machine. Give it one with requirepass or ACL SETUSER default. If the network keeps strangers out, \
-    'protected-mode no' also lets other machines in.\r\n";
-
 /// Gives the connections of other nodes' servers to the workers in turn.
 pub fn accept_nodes(workers: Vec<UnboundedSender<Accepted>>) -> impl Fn(BusConnection) + Send + Sync {
     let next = AtomicUsize::new(0);
@@ -104,6 +70,63 @@ pub async fn accept(
     tls: Option<Tls>,
     workers: Vec<UnboundedSender<Accepted>>,
 ) -> io::Result<()> {
+    accept_as(&node, listener, tls.as_ref(), &workers, false).await
+}
+
+/// Binds `service-port`.
+///
+/// # Errors
+/// As [`bind`].
+pub fn bind_service_port(config: &Config) -> Result<Vec<Bound>, String> {
+    let backlog = i32::try_from(config.tcp_backlog).unwrap_or(i32::MAX);
+    bind(&config.bind, config.service_port, backlog, "service-port")
+}
+
+/// Listens on `service-port` whenever it leads somewhere. So a balancer that only connects finds out which
+/// members are of use.
+pub async fn accept_on_service_port(
+    node: Arc<Node>,
+    tls: Option<Tls>,
+    workers: Vec<UnboundedSender<Accepted>>,
+) {
+    let mut course = node.service.course.subscribe();
+    let is_closed = |course: &Course| matches!(course.way, Way::Closed(_));
+    let mut has_failed = false;
+    while course.wait_for(|course| !is_closed(course)).await.map(drop).is_ok() {
+        let config = node.config.snapshot().clone();
+        let error = match bind_service_port(&config) {
+            Ok(all) => {
+                tracing::info!(port = config.service_port, tls = tls.is_some(), "service-port is open");
+                let mut accepting = JoinSet::new();
+                for bound in all {
+                    let (node, tls, workers) = (node.clone(), tls.clone(), workers.clone());
+                    platform::spawn_in(&mut accepting, async move {
+                        if let Err(error) = accept_as(&node, bound, tls.as_ref(), &workers, true).await {
+                            tracing::error!(%error, "no more connections are accepted on service-port");
+                        }
+                    });
+                }
+                has_failed = false;
+                course.wait_for(is_closed).await.map(drop).ok();
+                accepting.shutdown().await;
+                continue;
+            }
+            Err(error) => error,
+        };
+        if !std::mem::replace(&mut has_failed, true) {
+            tracing::error!(error, "service-port cannot be opened; this is tried again every second");
+        }
+        platform::sleep_ms(1000).await;
+    }
+}
+
+async fn accept_as(
+    node: &Arc<Node>,
+    listener: Bound,
+    tls: Option<&Tls>,
+    workers: &[UnboundedSender<Accepted>],
+    is_service_port: bool,
+) -> io::Result<()> {
     let listener = platform::listen(listener)?;
     let local = listener.local_addr()?;
     for worker in workers.iter().cycle() {
@@ -118,13 +141,19 @@ pub async fn accept(
             }
         };
         let has_room = platform::leaves_room_for(&stream, OWN_FILES);
-        match admit_client(&node, address, stream.local_addr().unwrap_or(local), has_room) {
-            Ok(client) => {
+        match ConnectedClient::admit(node, address, has_room) {
+            Ok(()) => {
+                let (local, now_ms) = (stream.local_addr().unwrap_or(local), platform::wall_clock_ms());
+                let info = match is_service_port {
+                    true => node.clients.connect_to_service(None, address, local, now_ms),
+                    false => node.clients.connect(address, local, now_ms),
+                };
+                let client = ConnectedClient::new(node, info);
                 let keepalive_s = node.config.snapshot().tcp_keepalive;
                 if let Err(error) = platform::configure(&stream, keepalive_s) {
                     tracing::debug!(%error, "a client's socket options could not be set");
                 }
-                let released = platform::release(stream, tls.as_ref().map(Tls::current));
+                let released = platform::release(stream, tls.map(Tls::current));
                 match released.map(|stream| worker.send(Accepted::Client { stream, client })) {
                     Ok(Ok(())) => {}
                     // The workers have ended.

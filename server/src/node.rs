@@ -36,7 +36,9 @@ use crate::pause::Pause;
 use crate::platform;
 use crate::pubsub::Channels;
 use crate::resp::Arguments;
+use crate::route;
 use crate::scripts::Scripts;
+use crate::service_state::ServiceState;
 use crate::session::{Login, Session};
 use crate::shutdown::Shutdown;
 use crate::slot_costs::SlotCosts;
@@ -80,6 +82,8 @@ pub struct Node {
     pub databases: Databases,
     /// The connected clients.
     pub clients: Clients,
+    /// Where `service-port` leads.
+    pub service: ServiceState,
     /// The users.
     pub users: Arc<Users>,
     /// What was refused to users (ACL LOG).
@@ -176,7 +180,8 @@ impl Node {
             store,
             cluster,
             standalone,
-            clients: Clients::default(),
+            clients: if snapshot.is_replica_set() { Clients::of_member() } else { Clients::default() },
+            service: ServiceState::default(),
             users,
             denials: Denials::default(),
             refused_logins: RefusalLog::new("login"),
@@ -236,6 +241,17 @@ impl Node {
     #[inline]
     pub fn replica_set(&self) -> Option<&holdfast_replication::Handle> {
         self.cluster.as_ref().filter(|_| !self.is_sharded)
+    }
+
+    /// The cluster, if this client may see it. On `service-port` there is none.
+    pub fn cluster_of(&self, session: &Session) -> Option<&holdfast_replication::Handle> {
+        self.cluster.as_ref().filter(|_| !session.info.is_of_service_port)
+    }
+
+    /// Whether this is a member of a replica set that does not serve as its master now. Such a member never
+    /// calls itself master, so that no health check sends clients there.
+    pub fn is_member_out_of_service(&self) -> bool {
+        self.replica_set().is_some_and(|set| route::served_epoch(&set.view().routes).is_none())
     }
 
     /// Whether no newer users can be on their way to this node than it has after this call. A node that has

@@ -60,15 +60,16 @@ pub fn check(node: &Node, session: &Session, subject: &Subject<'_>, place: Place
 
 /// Voters that answer confirm nothing to a node whose start is not recorded, and that takes a leader.
 #[cold]
-fn why_in_doubt(node: &Node) -> &'static str {
-    match node.cluster.as_ref().and_then(|cluster| cluster.view().routes.down) {
+fn why_in_doubt(node: &Node) -> String {
+    let why = match node.cluster.as_ref().and_then(|cluster| cluster.view().routes.down) {
         Some(DownReason::Minority) => {
-            "CLUSTERDOWN Most voters do not answer this node, so it cannot tell whether your rights have changed"
+            "Most voters do not answer this node, so it cannot tell whether your rights have changed"
         }
         _ => {
-            "CLUSTERDOWN This node cannot tell yet whether your rights have changed. It waits for the metadata group, which may be electing a leader"
+            "This node cannot tell yet whether your rights have changed. It waits for the metadata group, which may be electing a leader"
         }
-    }
+    };
+    format!("{} {why}", if node.is_sharded() { "CLUSTERDOWN" } else { "MASTERDOWN" })
 }
 
 /// A node that is cut off serves no data. But operators must be able to look at it, and to mend it from its

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use holdfast_replication::Published;
 use parking_lot::RwLock;
@@ -47,7 +47,12 @@ struct State {
 
 /// The subscriptions of this node's clients.
 #[derive(Default)]
-pub struct Channels(RwLock<State>);
+pub struct Channels {
+    state: RwLock<State>,
+    /// This node leads a replica set, or is about to. It takes no messages from other members then: one that
+    /// comes late from its predecessor would reach a subscriber that has moved here a second time.
+    pub is_deaf_to_members: AtomicBool,
+}
 
 impl State {
     fn subscribers(&mut self, kind: SubscriptionKind) -> &mut Subscribers {
@@ -77,12 +82,12 @@ impl State {
 impl Channels {
     /// Adds a subscription.
     pub fn subscribe(&self, kind: SubscriptionKind, name: &[u8], client: &Arc<ClientInfo>) {
-        self.0.write().subscribers(kind).entry(name.into()).or_default().push(client.clone());
+        self.state.write().subscribers(kind).entry(name.into()).or_default().push(client.clone());
     }
 
     /// Ends a subscription.
     pub fn unsubscribe(&self, kind: SubscriptionKind, name: &[u8], client: &ClientInfo) {
-        let mut state = self.0.write();
+        let mut state = self.state.write();
         let subscribers = state.subscribers(kind);
         if let Some(clients) = subscribers.get_mut(name) {
             clients.retain(|known| known.id != client.id);
@@ -95,7 +100,7 @@ impl Channels {
     /// How often a message to this channel is delivered. A client that is subscribed by name and by pattern
     /// gets it twice.
     pub fn count(&self, channel: &[u8], is_sharded: bool) -> usize {
-        let state = self.0.read();
+        let state = self.state.read();
         if is_sharded {
             return state.sharded.get(channel).map_or(0, Vec::len);
         }
@@ -106,7 +111,7 @@ impl Channels {
     /// Delivers messages to all subscribers, in this order. One that has more than `hard_bytes` unread is
     /// disconnected (0: no limit).
     pub fn deliver(&self, published: &[&Published], hard_bytes: usize) {
-        let state = self.0.read();
+        let state = self.state.read();
         for run in published.chunk_by(|one, next| may_go_together(one, next)) {
             let Published { channel, is_sharded, .. } = run[0];
             let patterns: Vec<_> = if *is_sharded { Vec::new() } else { state.matching(channel).collect() };
@@ -128,7 +133,7 @@ impl Channels {
 
     /// Channels that have subscribers by name. With `pattern` only those that match it.
     pub fn names(&self, pattern: Option<&[u8]>, are_sharded: bool) -> Vec<Box<[u8]>> {
-        let state = self.0.read();
+        let state = self.state.read();
         let names = state.by_name(are_sharded).keys();
         let names = names.filter(|name| pattern.is_none_or(|pattern| glob::matches(pattern, name)));
         names.cloned().collect()
@@ -136,12 +141,12 @@ impl Channels {
 
     /// How many clients are subscribed to the channel by its name.
     pub fn count_by_name(&self, channel: &[u8], is_sharded: bool) -> usize {
-        self.0.read().by_name(is_sharded).get(channel).map_or(0, Vec::len)
+        self.state.read().by_name(is_sharded).get(channel).map_or(0, Vec::len)
     }
 
     /// How many channels or patterns have subscribers.
     pub fn count_of(&self, kind: SubscriptionKind) -> usize {
-        let state = self.0.read();
+        let state = self.state.read();
         match kind {
             SubscriptionKind::Channel => state.names.len(),
             SubscriptionKind::Pattern => state.patterns.len(),

@@ -312,6 +312,11 @@ impl ReplyGate {
         }
     }
 
+    /// Whether a message waits for the log.
+    pub fn holds_messages(&self) -> bool {
+        !self.held_messages.borrow().is_empty()
+    }
+
     /// Whether a reply or a message waits for the log.
     pub fn holds_something(&self) -> bool {
         !self.held_outlets.borrow().is_empty() || !self.held_messages.borrow().is_empty()
@@ -343,7 +348,7 @@ mod tests {
             for _ in 0..3 {
                 let stream = platform::connect("127.0.0.1", port).await.unwrap();
                 let (_, stream) = platform::split(ClientStream::Plain(stream));
-                let info = clients.unlisted();
+                let (stream, info) = (crate::client_stream::ToClient::Socket(stream), clients.unlisted());
                 outlets.push(Rc::new(Outlet { stream, info, output: RefCell::default() }));
             }
             gate.submit(&outlets[0]);

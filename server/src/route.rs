@@ -3,7 +3,7 @@
 
 use holdfast_cluster::change::NodeAddress;
 use holdfast_cluster::view::{DownReason, Owner, Routes, View};
-use holdfast_ids::SlotId;
+use holdfast_ids::{Epoch, SlotId};
 
 use crate::command_table::errors::CommandError;
 use crate::command_table::{CommandSpec, Flag};
@@ -95,6 +95,50 @@ pub fn may_serve(
         }
         Owner::Unassigned => Err(CommandError::ClusterDownUnbound),
     }
+}
+
+/// In a replica set one slot stands for all.
+const ANY_SLOT: SlotId = SlotId::new(0).expect("a slot");
+
+/// In a replica set: the owner of all slots.
+#[inline]
+pub fn owner_of_all(routes: &Routes) -> Owner<'_> {
+    routes.owner(ANY_SLOT)
+}
+
+/// In a replica set: the epoch in which this node serves as the master, if it does.
+#[inline]
+pub fn served_epoch(routes: &Routes) -> Option<Epoch> {
+    match owner_of_all(routes) {
+        Owner::Me(route) if routes.serves(ANY_SLOT) => Some(route.epoch),
+        _ => None,
+    }
+}
+
+/// What a member of a replica set does with a request on its own `port` while it does not serve as master.
+pub enum OnOwnPort {
+    /// It answers as a replica does.
+    AsReplica,
+    /// The request waits, because this will pass.
+    Waits,
+    /// The client gets this error.
+    Refuses(&'static str),
+}
+
+/// Decides that. Clients of a replica set know no MOVED and no CLUSTERDOWN.
+pub fn on_own_port(routes: &Routes) -> OnOwnPort {
+    OnOwnPort::Refuses(match (owner_of_all(routes), routes.down) {
+        (Owner::Unassigned, _) | (_, Some(DownReason::SlotUnassigned | DownReason::NotJoined)) => {
+            "MASTERDOWN This replica set is not formed yet. Run: holdfast cluster create MEMBER MEMBER MEMBER"
+        }
+        (_, Some(DownReason::Copy)) => "MASTERDOWN This node runs on a copy of another member's directory",
+        (Owner::Other(_), _) => "MASTERDOWN This member holds no data. Its service-port leads to the master",
+        (_, Some(DownReason::Minority)) => {
+            "MASTERDOWN Most members of the replica set do not answer this one"
+        }
+        (Owner::Me(_), _) => return OnOwnPort::Waits,
+        (Owner::MyMaster(_), _) => return OnOwnPort::AsReplica,
+    })
 }
 
 /// Whether a request waits until the handover to this node is over. The old master would only redirect the

@@ -1,7 +1,7 @@
 //! The scripts that this node knows, by the SHA1 of their text, and those that run. They are in this node's
 //! memory only, as in Redis. A client that gets NOSCRIPT loads its script again.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -58,7 +58,7 @@ impl ScriptCommand {
 }
 
 /// The SHA1 of a script's text, which is the script's name.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Sha([u8; 20]);
 
 impl Sha {
@@ -374,6 +374,16 @@ impl Scripts {
             known.evaluated.remove(index);
             known.evaluated_bytes -= text.len();
         }
+    }
+
+    /// All scripts: those from SCRIPT LOAD (`true`), then those from EVAL, oldest first.
+    pub fn all(&self) -> Vec<(Sha, Arc<[u8]>, bool)> {
+        let known = self.known.lock();
+        let evaluated: BTreeSet<&Sha> = known.evaluated.iter().collect();
+        let loaded: BTreeSet<&Sha> = known.texts.keys().filter(|sha| !evaluated.contains(sha)).collect();
+        let all =
+            loaded.into_iter().map(|sha| (sha, true)).chain(known.evaluated.iter().map(|sha| (sha, false)));
+        all.filter_map(|(sha, is_loaded)| Some((*sha, known.texts.get(sha)?.clone(), is_loaded))).collect()
     }
 
     /// SCRIPT FLUSH: removes all scripts.

@@ -93,6 +93,10 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
             }
         });
     }
+    tokio::task::spawn_local(crate::service::watch_master(node.clone()));
+    if snapshot.service_port != 0 {
+        tokio::task::spawn_local(listener::accept_on_service_port(node.clone(), None, vec![sender.clone()]));
+    }
     tokio::task::spawn_local(housekeeping::once_a_second(node.clone()));
     tokio::task::spawn_local(housekeeping::take_checkpoints(node.clone(), checkpoints));
     if let Some(objects) = ARCHIVE.with_borrow(Option::clone) {

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use holdfast_ids::Zone;
 use holdfast_replication::bus::HoldWrites;
@@ -30,7 +31,7 @@ use crate::watching::{self, Watched};
 use crate::worker::Accepted;
 use crate::{
     archiving, bus_address, bus_settings, file_limit, graceful_stop, housekeeping, huge_pages, listener,
-    logging, platform, secrets, sentinel, systemd, worker_loop,
+    logging, platform, secrets, sentinel, service, systemd, worker_loop,
 };
 
 /// Connections of other nodes that may wait to be accepted.
@@ -263,6 +264,10 @@ fn serve(
         0 => None,
         port => Some(listener::bind(&snapshot.bind, port, backlog, "sentinel-port")?),
     };
+    if snapshot.service_port != 0 {
+        // It is opened when it leads somewhere, but a port that is taken should stop the start.
+        listener::bind_service_port(snapshot)?;
+    }
     platform::set_source_address(bus_settings::source_address(snapshot));
     let parts = BusParts::new(users, &store);
     let (senders, receivers): (Vec<_>, Vec<_>) = (0..workers).map(|_| mpsc::unbounded_channel()).unzip();
@@ -294,7 +299,7 @@ fn serve(
     threads::spawn("expiry", work).map_err(|error| format!("cannot start the expiry thread: {error}"))?;
     if let Some(listeners) = sentinel_listeners {
         // A thread of its own: no client of the data waits for a stranger's questions.
-        let (node, tls) = (node.clone(), tls.clone().filter(|_| snapshot.announces_tls()));
+        let (node, tls) = (node.clone(), tls.clone().filter(|_| snapshot.tls_port != 0));
         threads::spawn("sentinel", move || block_on(sentinel::serve(node, listeners, tls)))
             .map_err(|error| format!("cannot start the thread of sentinel-port: {error}"))?;
     }
@@ -303,6 +308,11 @@ fn serve(
     threads::spawn("watchdog", work)
         .map_err(|error| format!("cannot start the watchdog's thread: {error}"))?;
     block_on(heartbeat.run(async {
+        tokio::spawn(service::watch_master(node.clone()));
+        if snapshot.service_port != 0 {
+            let tls = tls.clone().filter(|_| snapshot.tls_port != 0);
+            tokio::spawn(listener::accept_on_service_port(node.clone(), tls, senders.clone()));
+        }
         if let Some(tls) = tls {
             tokio::spawn(tls.follow_files(node.clone()));
         }
@@ -417,7 +427,9 @@ pub(crate) fn server_callbacks(
         hold_writes: hold_writes(&parts.pause),
         deliver: Arc::new(move |published| {
             let hard_bytes = config.load().client_output_buffer_limit.pubsub.hard_bytes;
-            channels.deliver(&[&published], hard_bytes);
+            if !channels.is_deaf_to_members.load(Ordering::Acquire) {
+                channels.deliver(&[&published], hard_bytes);
+            }
         }),
         accept_server: Arc::new(move |connection| match connection.kind() {
             FrameKind::Figures => drop(platform::spawn(watched.clone().answer_node(connection))),
@@ -448,6 +460,7 @@ pub(crate) async fn stop(node: &Arc<Node>, request: ShutdownRequest) -> Result<(
     if request.hand_over {
         graceful_stop::hand_over(node).await;
     }
+    service::close_clients(node).await;
     if request.checkpoint {
         graceful_stop::take_last_checkpoint(node).await;
     }

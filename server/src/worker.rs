@@ -21,7 +21,7 @@ pub enum Accepted {
         /// The client, which is counted already.
         client: ConnectedClient,
     },
-    /// That of another node, which asks for parts of partitioned sorted sets.
+    /// That of another node, which forwards clients or asks for parts of partitioned sorted sets.
     Node(Box<BusConnection>),
 }
 
@@ -33,12 +33,39 @@ pub struct ConnectedClient {
 }
 
 impl ConnectedClient {
-    /// Enters a client that has just connected.
-    pub fn enter(node: &Arc<Node>, address: SocketAddr, local: SocketAddr) -> Self {
-        let info = node.clients.connect(address, local, platform::wall_clock_ms());
+    /// Takes over a client that was just entered in `node.clients`.
+    pub fn new(node: &Arc<Node>, info: Arc<ClientInfo>) -> Self {
         Self { node: node.clone(), info }
     }
+
+    /// Checks whether a new client may stay. `has_room`: the process can open enough files beside its
+    /// connection.
+    ///
+    /// # Errors
+    /// The error line for a client that is turned away.
+    pub fn admit(node: &Node, address: SocketAddr, has_room: bool) -> Result<(), &'static str> {
+        let is_full = !has_room || node.clients.count() as u64 >= node.config.snapshot().maxclients;
+        if let Some(refusal) = is_full.then_some(TOO_MANY).or_else(|| protected_mode_refusal(node, address)) {
+            node.stats.rejected_connections.add(1);
+            return Err(refusal);
+        }
+        node.stats.connections.add(1);
+        Ok(())
+    }
 }
+
+/// The error line for a client at this address, if protected mode keeps it out.
+pub fn protected_mode_refusal(node: &Node, address: SocketAddr) -> Option<&'static str> {
+    let is_protected = node.config.snapshot().protected_mode && node.users.table().default_user().is_open();
+    (is_protected && !address.ip().is_loopback()).then_some(PROTECTED)
+}
+
+/// The error line for a client for which there is no room.
+pub const TOO_MANY: &str = "-ERR max number of clients reached\r\n";
+
+const PROTECTED: &str = "-DENIED Redis is running in protected mode: this holdfast node has no password, so it serves only \
+    clients on its own machine. Give it one with requirepass or ACL SETUSER default. If the network keeps strangers out, \
+    'protected-mode no' also lets other machines in.\r\n";
 
 impl Drop for ConnectedClient {
     fn drop(&mut self) {
@@ -67,7 +94,7 @@ mod tests {
     fn a_connection_that_ends_before_a_worker_has_it_leaves_no_client_behind() {
         let test = TestNode::standalone();
         let address = ([127, 0, 0, 1], 1).into();
-        let client = ConnectedClient::enter(&test.node, address, address);
+        let client = ConnectedClient::new(&test.node, test.node.clients.connect(address, address, 0));
         assert_eq!(test.node.clients.count(), 1);
         drop(client);
         assert_eq!(test.node.clients.count(), 0);

@@ -5,7 +5,9 @@
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use holdfast_replication::wire::frame::FrameKind;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::LocalSet;
 
@@ -14,6 +16,7 @@ use crate::node::Node;
 use crate::platform::{self, BatchSender};
 use crate::reply_gate::ReplyGate;
 use crate::request::RunScratch;
+use crate::service::{self, Links};
 use crate::worker::{Accepted, Worker};
 
 /// Runs a worker until the node shuts down, which closes `accepted`.
@@ -27,15 +30,28 @@ pub async fn run(node: Arc<Node>, mut accepted: UnboundedReceiver<Accepted>) {
         .run_until(async {
             let gate = tokio::task::spawn_local(release_replies(worker.clone()));
             crate::partitioned::hook_into(&worker.node, &mut worker.scratch.borrow_mut());
+            let links = Links::start(&worker);
             while let Some(accepted) = accepted.recv().await {
                 let (stream, client) = match accepted {
                     Accepted::Client { stream, client } => (stream, client),
+                    Accepted::Node(connection) if connection.kind() == FrameKind::Clients => {
+                        tokio::task::spawn_local(service::host(worker.clone(), *connection));
+                        continue;
+                    }
                     Accepted::Node(connection) => {
                         worker.scratch.borrow().serve_node(*connection);
                         continue;
                     }
                 };
                 match platform::adopt(stream) {
+                    Ok(stream) if client.info.is_of_service_port => {
+                        tokio::task::spawn_local(service::serve(
+                            worker.clone(),
+                            links.clone(),
+                            stream,
+                            client,
+                        ));
+                    }
                     Ok(stream) => {
                         tokio::task::spawn_local(connection::serve(worker.clone(), stream, client));
                     }
@@ -75,6 +91,7 @@ async fn release_replies(worker: Rc<Worker>) {
         move || wake.notify_one()
     });
     let takes_key_events = worker.node.key_event_queue.claim(&wake);
+    let mut held_messages = false;
     loop {
         wake.notified().await;
         if takes_key_events {
@@ -95,6 +112,14 @@ async fn release_replies(worker: Rc<Worker>) {
                 }
             }
         });
+        if worker.gate.holds_messages() != held_messages {
+            held_messages = !held_messages;
+            let workers = &worker.node.service.workers_with_messages;
+            match held_messages {
+                true => workers.fetch_add(1, Ordering::AcqRel),
+                false => workers.fetch_sub(1, Ordering::AcqRel),
+            };
+        }
         if !worker.gate.holds_something() {
             waiter.end_waiting();
         }

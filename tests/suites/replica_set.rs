@@ -8,6 +8,10 @@ mod members;
 mod past;
 #[path = "replica_set/one_redis.rs"]
 mod one_redis;
+#[path = "replica_set/handovers.rs"]
+mod handovers;
+#[path = "replica_set/failures.rs"]
+mod failures;
 #[path = "replica_set/sentinel.rs"]
 mod sentinel;
 #[path = "replica_set/sentinel_strangers.rs"]

@@ -162,6 +162,10 @@ impl BlockedClient {
 }
 
 impl Unblock for BlockedClient {
+    fn withdraw(&self) {
+        self.recheck();
+    }
+
     fn time_out(&self) -> bool {
         let is_ended = self.end_with(self.timeout_reply.clone());
         if !is_ended {

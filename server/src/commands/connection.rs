@@ -143,7 +143,7 @@ pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     reply.bulk(b"mode");
     reply.bulk(if node.is_sharded() { b"cluster" } else { b"standalone" });
     reply.bulk(b"role");
-    reply.bulk(if node.is_replica() { b"replica" } else { b"master" });
+    reply.bulk(if node.is_replica() || node.is_member_out_of_service() { b"replica" } else { b"master" });
     reply.bulk(b"modules");
     reply.array(0);
     Ok(Next::Reply)
@@ -204,7 +204,7 @@ pub fn asking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 }
 
 fn in_cluster(context: &NodeContext<'_, '_, '_>) -> CommandResult {
-    match &context.node.cluster {
+    match context.node.cluster_of(context.session) {
         Some(_) => Ok(()),
         None => Err(CommandError::ClusterDisabled),
     }

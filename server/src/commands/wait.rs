@@ -145,6 +145,10 @@ async fn wait_until_enough<R>(
             None => {}
         }
         if node.is_replica() || log.positions().era() != era {
+            if client.is_of_service_port {
+                // Its session moves, and it asks the new master. Or its connection is closed.
+                std::future::pending::<()>().await;
+            }
             break Err(CommandError::Text(ROLE_CHANGED.into()));
         }
         if let unwell @ LogHealth::Poisoned(_) = log.health() {

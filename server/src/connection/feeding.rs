@@ -11,7 +11,7 @@ use std::sync::Arc;
 use holdfast_storage::log::{LogHealth, ReplyPoint};
 use holdfast_storage::number::parse_i64;
 
-use super::{Connection, disconnected};
+use super::{Connection, Then, disconnected};
 use crate::command_table::CommandId;
 use crate::command_table::arguments::is;
 use crate::feed::{Feed, make_file, safe_lsn};
@@ -174,7 +174,11 @@ impl Feeding<'_> {
             }
             let commands = commands.map_err(io::Error::other)?;
             if commands.is_empty() {
-                self.connection.while_connected(Box::pin(platform::sleep_ms(IDLE_MS)), true).await?;
+                let idle = Box::pin(platform::sleep_ms(IDLE_MS));
+                if self.connection.while_connected(idle, true, true).await? == Err(Then::Leave) {
+                    // It connects again, and goes on at the next master.
+                    return Err(disconnected());
+                }
                 self.listen()?;
                 continue;
             }

@@ -83,9 +83,12 @@ impl Connection {
                     consumed += length;
                     break StopReason::Close;
                 }
+                Outcome::Later(later) if self.session.info.is_of_service_port && later.only_waits() => {
+                    break StopReason::Later(later, Some(length));
+                }
                 Outcome::Later(later) => {
                     consumed += length;
-                    break StopReason::Later(later);
+                    break StopReason::Later(later, None);
                 }
                 Outcome::Blocked(waiting) => break StopReason::Blocked(waiting, length),
                 Outcome::RetryAfter(released) => break StopReason::RetryAfter(released),

@@ -10,6 +10,11 @@ pub struct Unread {
 }
 
 impl Unread {
+    /// Input that was read elsewhere.
+    pub fn of(bytes: Vec<u8>) -> Self {
+        Self { bytes, done: 0 }
+    }
+
     /// The bytes that were not run yet.
     pub fn as_slice(&self) -> &[u8] {
         &self.bytes[self.done..]

@@ -9,8 +9,9 @@ use std::sync::atomic::Ordering;
 use tokio::io::AsyncReadExt;
 
 use super::unread::Unread;
-use super::{Connection, OUTPUT_PAUSE_BYTES, SHARED_BYTES, disconnected};
-use crate::platform::{self, OwnedReadHalf};
+use super::{Connection, OUTPUT_PAUSE_BYTES, SHARED_BYTES, Then, disconnected};
+use crate::client_stream::FromClient;
+use crate::platform;
 use crate::reply_gate::Output;
 use crate::worker::Worker;
 
@@ -19,22 +20,30 @@ use crate::worker::Worker;
 const LAST_OUTPUT_PATIENCE_MS: u64 = 5000;
 
 impl Connection {
-    /// Waits for `work`. `None`: the client has closed its side, meanwhile or before, and `ends_with_client`
-    /// was set.
+    /// Waits for `work`, or says what follows instead: [`Then::Close`] if `ends_with_client` is set and the
+    /// client has closed its side, meanwhile or before; [`Then::Leave`] if `ends_with_recall` is set and the
+    /// session is recalled. A recall also withdraws a blocked request, unless it is being served.
     pub(super) async fn while_connected<T>(
         &mut self,
         mut work: Pin<Box<dyn Future<Output = T>>>,
         ends_with_client: bool,
-    ) -> io::Result<Option<T>> {
+        ends_with_recall: bool,
+    ) -> io::Result<Result<T, Then>> {
         self.session.info.is_waiting.store(true, Ordering::Relaxed);
         let done = loop {
             // Nothing more is read then, so that nothing would end a wait without a limit.
             if self.input_is_over && ends_with_client {
-                break None;
+                break Err(Then::Close);
+            }
+            if self.session.info.stay.is_recalled() {
+                if ends_with_recall {
+                    break Err(Then::Leave);
+                }
+                self.session.info.blocked.lock().iter().for_each(|blocked| blocked.withdraw());
             }
             tokio::select! {
                 biased;
-                done = &mut work => break Some(done),
+                done = &mut work => break Ok(done),
                 happened = self.next_while_waiting() => happened?,
             }
         };
@@ -119,7 +128,7 @@ impl Connection {
     }
 
     /// Fails when the client was killed, or when nothing can be sent to it any more.
-    fn check_connected(&self) -> io::Result<()> {
+    pub(super) fn check_connected(&self) -> io::Result<()> {
         let is_killed = self.session.info.killed.load(Ordering::Acquire);
         if is_killed || self.outlet.output.borrow().is_broken { Err(disconnected()) } else { Ok(()) }
     }
@@ -127,7 +136,7 @@ impl Connection {
 
 /// Reads into the worker's shared buffer first, so that a waiting connection needs no memory for input that
 /// does not come.
-async fn read_ahead(worker: &Worker, input: &mut OwnedReadHalf, unread: &mut Unread) -> io::Result<usize> {
+async fn read_ahead(worker: &Worker, input: &mut FromClient, unread: &mut Unread) -> io::Result<usize> {
     poll_fn(|context| {
         let mut shared = worker.input.borrow_mut();
         if shared.capacity() < SHARED_BYTES {

@@ -83,6 +83,19 @@ impl OwnedWriteHalf {
         }
     }
 
+    /// Tells the client that nothing more comes. What it still sends can be read.
+    pub fn shut_down(&self) {
+        let socket = match self {
+            Self::Plain(half) => socket_of(half),
+            Self::Tls(stream) => {
+                stream.send_end();
+                stream.socket()
+            }
+        };
+        // It fails only if the client has gone already.
+        SockRef::from(socket).shutdown(std::net::Shutdown::Write).ok();
+    }
+
     /// The socket, if bytes can be written to it as they are; `None` under TLS.
     pub fn socket(&self) -> Option<BorrowedFd<'_>> {
         match self {

@@ -50,6 +50,12 @@ impl OwnedWriteHalf {
         }
     }
 
+    /// Tells the client that nothing more comes.
+    pub fn shut_down(&self) {
+        let mut half = self.0.borrow_mut();
+        drop(Pin::new(&mut *half).poll_shutdown(&mut Context::from_waker(Waker::noop())));
+    }
+
     /// `None`: the operating system knows nothing of a simulated socket.
     pub fn socket(&self) -> Option<BorrowedFd<'_>> {
         None

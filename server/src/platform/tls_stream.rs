@@ -146,6 +146,13 @@ impl TlsStream {
         Poll::Ready(Ok(count == 0))
     }
 
+    /// Ends the TLS session properly. A client that takes nothing any more is not told.
+    pub fn send_end(&self) {
+        let Session { tls, .. } = &mut *self.session.borrow_mut();
+        tls.send_close_notify();
+        self.send(tls).ok();
+    }
+
     fn send(&self, tls: &mut ServerConnection) -> io::Result<()> {
         while tls.wants_write() {
             tls.write_tls(&mut Socket(&self.socket))?;
@@ -156,13 +163,6 @@ impl TlsStream {
 
 impl Drop for TlsStream {
     fn drop(&mut self) {
-        let Session { tls, .. } = self.session.get_mut();
-        tls.send_close_notify();
-        while tls.wants_write() {
-            // A client that takes nothing any more is not told that the connection has ended properly.
-            if tls.write_tls(&mut Socket(&self.socket)).is_err() {
-                return;
-            }
-        }
+        self.send_end();
     }
 }

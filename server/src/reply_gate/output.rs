@@ -3,14 +3,15 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use holdfast_ids::Lsn;
 
+use crate::client_stream::ToClient;
 use crate::clients::ClientInfo;
 use crate::key_event_queue::Publication;
-use crate::platform::OwnedWriteHalf;
 
 /// One connection's output: encoded replies, and how far they may be sent.
 #[derive(Default)]
@@ -108,6 +109,11 @@ impl Output {
         self.gates.front().map(|&(_, lsn)| lsn)
     }
 
+    /// Whether a reply or a published message waits for the log.
+    pub fn waits_for_log(&self) -> bool {
+        !self.gates.is_empty() || self.unpublished_bytes > 0
+    }
+
     pub(super) fn open_up_to(&mut self, reached: Lsn) {
         while let Some(&(end, lsn)) = self.gates.front()
             && lsn <= reached
@@ -119,7 +125,7 @@ impl Output {
 
     /// Sends what no gate holds back, as far as the socket takes it. The first `sent_already` bytes of it
     /// were sent before; the returned number includes them.
-    fn send(&mut self, stream: &OwnedWriteHalf, sent_already: usize) -> usize {
+    fn send(&mut self, stream: &ToClient, sent_already: usize) -> usize {
         let before = self.sent;
         self.sent += sent_already;
         self.is_blocked = false;
@@ -170,7 +176,7 @@ impl Output {
 /// The output side of a connection, shared by the gate and the connection's task.
 pub struct Outlet {
     /// The socket.
-    pub stream: OwnedWriteHalf,
+    pub stream: ToClient,
     /// The client: its counters, and the signal that wakes its task.
     pub info: Arc<ClientInfo>,
     /// Replies that were not sent yet.
@@ -178,6 +184,11 @@ pub struct Outlet {
 }
 
 impl Outlet {
+    /// An outlet without output.
+    pub fn new(stream: ToClient, info: Arc<ClientInfo>) -> Rc<Self> {
+        Rc::new(Self { stream, info, output: RefCell::default() })
+    }
+
     /// Sends what may be sent now, except for the first `sent_already` bytes. Wakes the connection's task
     /// when it has to act.
     pub(super) fn send(&self, sent_already: usize) -> usize {

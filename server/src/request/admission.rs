@@ -16,6 +16,7 @@ use crate::command_table::{CommandId, Flag};
 use crate::dispatch::{Handler, is_unflagged_write};
 use crate::node::Node;
 use crate::permission::{self, Place};
+use crate::platform::sabotage::{self, Switch};
 use crate::resp::Protocol;
 use crate::route::{self, Request};
 use crate::session::{Login, Session};
@@ -41,6 +42,13 @@ pub(super) fn admit(
     scratch: &mut RunScratch,
 ) -> Result<Admitted, Stop> {
     let spec = call.spec;
+    let is_coming = scratch
+        .routes
+        .as_mut()
+        .is_some_and(|routes| waits_for_handover(node, routes.refresh(), session, call));
+    if let (true, Some(routes)) = (session.info.is_of_service_port, &scratch.routes) {
+        check_serves(node, routes.known(), session)?;
+    }
     if !session.login.needs_no_check() && !is_allowed_at_once(&session.login, call) {
         check_rights(node, session, call)?;
     }
@@ -55,9 +63,7 @@ pub(super) fn admit(
         );
         return Err(CommandError::Text(text.into()).into());
     }
-    if let Some(routes) = &mut scratch.routes
-        && waits_for_handover(node, routes.refresh(), session, call)
-    {
+    if is_coming {
         return Err(Stop::TryAgain);
     }
     if session.info.follows_redirects.load(Relaxed) {
@@ -84,6 +90,22 @@ pub(super) fn admit(
         return Err(Stop::Wait(Box::pin(platform::sleep_ms(CHECKPOINT_DELAY_MS))));
     }
     Ok(Admitted::Run)
+}
+
+/// A request on `service-port` runs only on a master that serves. Until then it waits, and its session may
+/// move.
+#[inline]
+fn check_serves(node: &Node, routes: &Routes, session: &Session) -> Result<(), Stop> {
+    let arrivals = &node.service.arrivals;
+    match route::served_epoch(routes).filter(|_| !session.login.is_in_doubt) {
+        Some(epoch) if arrivals.is_open(epoch) => Ok(()),
+        Some(epoch) => {
+            let changed = arrivals.changed();
+            Err(if arrivals.is_open(epoch) { Stop::TryAgain } else { Stop::Wait(Box::pin(changed)) })
+        }
+        None if sabotage::is_on(Switch::ServiceReadsOnReplica) && node.is_replica() => Ok(()),
+        None => Err(Stop::TryAgain),
+    }
 }
 
 #[inline(never)]

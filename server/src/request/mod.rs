@@ -78,6 +78,10 @@ pub fn run_request(
     let is_refused = result.is_err();
     let mut outcome = match result {
         Ok(outcome) => outcome,
+        Err(Stop::Refused(CommandError::ReadOnly)) if session.info.is_of_service_port => {
+            output.truncate(start);
+            return Outcome::Close;
+        }
         Err(Stop::Refused(error)) => {
             output.truncate(start);
             refuse(node, session, words, &error, output, &scratch.turn)
@@ -90,6 +94,8 @@ pub fn run_request(
             session.monitor_lines.begin_again();
             match retry::delay(stop, session, scratch.config.load()) {
                 Ok(delay) => return Outcome::RetryAfter(delay),
+                // Its library would hand an error to the application, but connects again after a close.
+                Err(_) if session.info.is_of_service_port => return Outcome::Close,
                 Err(error) => {
                     scratch.turn.is_called = false;
                     refuse(node, session, words, &error, output, &scratch.turn)

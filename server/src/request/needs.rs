@@ -15,6 +15,7 @@ use crate::config::Config;
 use crate::dispatch::Handler;
 use crate::node::Node;
 use crate::platform::sabotage::{self, Switch};
+use crate::route::OnOwnPort;
 use crate::scripts::ScriptCommand;
 use crate::session::Session;
 use crate::{eviction, route, scripting};
@@ -77,7 +78,7 @@ impl Needs {
     }
 
     #[inline(never)]
-    fn add_what_few_need(&mut self, node: &Node, call: &Call<'_>, ids: &mut Vec<SlotId>) -> CommandResult {
+    fn add_what_few_need(&mut self, node: &Node, call: &Call<'_>, ids: &mut Vec<SlotId>) -> Result<(), Stop> {
         self.add(node, call);
         match call.handler {
             Handler::Script(ScriptCommand::Functions) => scripting::functions::refresh(node),
@@ -169,7 +170,17 @@ impl Needs {
 
     /// Refuses KEYS and SCAN on a master while the cluster is down, because another node may have replaced
     /// it. A request with declared keys was checked by its route.
-    fn check_may_list_keys(self, node: &Node) -> CommandResult {
+    fn check_may_list_keys(self, node: &Node) -> Result<(), Stop> {
+        if let (Reads::AnySlot, Some(set)) = (self.reads, node.replica_set()) {
+            let routes = &set.view().routes;
+            return match route::on_own_port(routes) {
+                _ if route::served_epoch(routes).is_some() || node.is_replica() => Ok(()),
+                OnOwnPort::Refuses(why) if self.routed == Routed::ANYWHERE => {
+                    Err(CommandError::Text(why.into()).into())
+                }
+                _ => Err(Stop::TryAgain),
+            };
+        }
         let is_down = || {
             let down = node.cluster.as_ref().and_then(|cluster| cluster.view().routes.down);
             down.is_some_and(|down| !route::reads_go_on(down, &node.config.snapshot()))
@@ -179,7 +190,7 @@ impl Needs {
             && is_down()
             && !sabotage::is_on(Switch::LeaseIgnored)
         {
-            return Err(CommandError::ClusterDown);
+            return Err(CommandError::ClusterDown.into());
         }
         Ok(())
     }

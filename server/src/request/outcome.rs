@@ -39,6 +39,13 @@ pub struct LaterReply {
     pub is_wanted: bool,
 }
 
+impl LaterReply {
+    /// Whether the command changes nothing and waits for replicas, so that it can as well run again.
+    pub fn only_waits(&self) -> bool {
+        matches!(self.row.spec().name, "wait" | "waitaof")
+    }
+}
+
 impl Outcome {
     /// A reply that comes later, and whose LSN is known already.
     pub(super) fn later(

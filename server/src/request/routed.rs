@@ -13,7 +13,8 @@ use crate::command_table::errors::{CommandError, CommandResult};
 use crate::command_table::{CommandId, Flag};
 use crate::commands::cluster::scan::FIRST_CURSOR;
 use crate::node::Node;
-use crate::route::{self, Request};
+use crate::platform::sabotage::{self, Switch};
+use crate::route::{self, OnOwnPort, Request};
 use crate::scripting;
 use crate::session::Session;
 
@@ -30,6 +31,11 @@ impl KnownRoutes {
     pub fn new(mut newest: Cache<Arc<ArcSwap<Routes>>, Arc<Routes>>) -> Self {
         let known = newest.load().clone();
         Self { newest, known }
+    }
+
+    /// The routes that were loaded last.
+    pub fn known(&self) -> &Routes {
+        &self.known
     }
 
     /// Loads the newest routes.
@@ -50,7 +56,7 @@ pub(super) fn check_route(
     call: &Call<'_>,
     ids: &mut Vec<SlotId>,
     routes: Option<&KnownRoutes>,
-) -> CommandResult<Routed> {
+) -> Result<Routed, Stop> {
     let spec = call.spec;
     ids.clear();
     let mut longest_key = 0;
@@ -63,23 +69,22 @@ pub(super) fn check_route(
         _ => call.keys().for_each(add),
     }
     if longest_key > KEY_BYTES_MAX && spec.has(Flag::Write) {
-        return Err(CommandError::too_long("a key", KEY_BYTES_MAX));
+        return Err(CommandError::too_long("a key", KEY_BYTES_MAX).into());
     }
     if ids.len() > 1 {
         ids.sort_unstable();
         ids.dedup();
     }
-    let Some(routes) = routes else {
-        let is_copied = !ids.is_empty() && !node.store.is_complete() && node.is_replica();
-        return if is_copied { Err(CommandError::Loading) } else { Ok(Routed::ANYWHERE) };
-    };
+    let Some(routes) = routes else { return without_route(node, ids) };
     if ids.is_empty() {
-        return Ok(Routed::ANYWHERE);
+        // On `service-port` every command is the master's.
+        let is_routed = session.info.is_of_service_port;
+        return Ok(if is_routed { Routed(Arc::as_ptr(&routes.known)) } else { Routed::ANYWHERE });
     }
     // Another node may ask for several parts of a partitioned sorted set at once. All other requests have one
     // slot.
     if ids.len() > 1 && node.is_sharded() && session.database() != DatabaseId::PARTS {
-        return Err(CommandError::CrossSlot);
+        return Err(CommandError::CrossSlot.into());
     }
     let routes = &routes.known;
     for &slot in &*ids {
@@ -89,6 +94,18 @@ pub(super) fn check_route(
                 // here.
                 ids.clear();
                 return Ok(Routed::ANYWHERE);
+            }
+            if !node.is_sharded() {
+                return match route::on_own_port(routes) {
+                    _ if session.info.is_of_service_port
+                        && !sabotage::is_on(Switch::ServiceReadsOnReplica) =>
+                    {
+                        Err(Stop::TryAgain)
+                    }
+                    OnOwnPort::AsReplica => without_route(node, ids),
+                    OnOwnPort::Waits => Err(Stop::TryAgain),
+                    OnOwnPort::Refuses(why) => Err(CommandError::Text(why.into()).into()),
+                };
             }
             if call.id == CommandId::Clusterscan && call.words[1] == FIRST_CURSOR.as_bytes() {
                 ids.clear();
@@ -102,9 +119,16 @@ pub(super) fn check_route(
     }
     if session.readonly && !node.store.is_complete() && node.is_replica() {
         // This replica is still copying the slots from its master.
-        return Err(CommandError::Loading);
+        return Err(CommandError::Loading.into());
     }
     Ok(Routed(Arc::as_ptr(routes)))
+}
+
+/// For a node that answers whatever slots a request names.
+#[inline]
+fn without_route(node: &Node, ids: &[SlotId]) -> Result<Routed, Stop> {
+    let is_copied = !ids.is_empty() && !node.store.is_complete() && node.is_replica();
+    if is_copied { Err(CommandError::Loading.into()) } else { Ok(Routed::ANYWHERE) }
 }
 
 /// The routes by which a request was admitted.

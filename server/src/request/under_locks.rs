@@ -197,17 +197,18 @@ fn are_unlocked(node: &Node, ids: &[SlotId], needs: Needs) -> bool {
 
 /// Makes the request wait while this node changes its role. Until that is finished a master does not even
 /// serve reads: it may lack the end of the log, and what it lacks has no LSN here that a reply could wait
-/// for. A replica serves only reads of clients that said READONLY: any other client was routed here when this
-/// node was still the master.
+/// for. In a sharded cluster a replica serves only reads of clients that said READONLY: any other client was
+/// routed here when this node was still the master. On `service-port` it serves nothing.
 #[inline]
 fn check_role(node: &Node, session: &Session, data: &LockedSlots<'_>, needs: Needs) -> Result<(), Stop> {
     if data.may_change() {
         return Ok(());
     }
     let is_served = match needs.reads {
+        _ if session.info.is_of_service_port && !sabotage::is_on(Switch::ServiceReadsOnReplica) => false,
         Reads::OnlyWatches | Reads::Nothing => true,
         Reads::AnySlot => node.is_replica(),
-        Reads::Keys => node.is_replica() && session.readonly,
+        Reads::Keys => node.is_replica() && (session.readonly || !node.is_sharded()),
     };
     // Where the node is open to commands, only a slot that moves makes them wait.
     let ignores_moves =

@@ -15,10 +15,10 @@ use tokio::task::{AbortHandle, LocalSet, spawn_local};
 use super::connection;
 use super::topology::Topology;
 use crate::file_limit::{self, OWN_FILES};
-use crate::listener;
 use crate::node::Node;
 use crate::platform::{self, Bound, TcpStream};
 use crate::tls::Tls;
+use crate::worker;
 
 /// What the system may buffer for a connection, in each direction.
 const SOCKET_BYTES_MAX: usize = 16 << 10;
@@ -118,8 +118,8 @@ async fn accept(port: Rc<Port>, listener: Bound) {
 fn admit(port: &Rc<Port>, stream: TcpStream, address: SocketAddr) -> io::Result<()> {
     let (node, config) = (&port.node, port.node.config.snapshot());
     let refusal = match platform::leaves_room_for(&stream, OWN_FILES) {
-        true => listener::protected_mode_refusal(node, address),
-        false => Some(listener::TOO_MANY),
+        true => worker::protected_mode_refusal(node, address),
+        false => Some(worker::TOO_MANY),
     };
     if let Some(text) = refusal {
         node.stats.rejected_connections.add(1);
@@ -128,7 +128,7 @@ fn admit(port: &Rc<Port>, stream: TcpStream, address: SocketAddr) -> io::Result<
     }
     platform::configure(&stream, config.tcp_keepalive)?;
     platform::limit_buffers(&stream, SOCKET_BYTES_MAX)?;
-    let info = node.clients.new_client(address, stream.local_addr()?, platform::wall_clock_ms());
+    let info = Arc::new(node.clients.new_client(address, stream.local_addr()?, platform::wall_clock_ms()));
     let stream = platform::adopt(platform::release(stream, port.tls.as_ref().map(Tls::current))?)?;
     let mut connections = port.connections.borrow_mut();
     if connections.count >= file_limit::sentinel_connections_max(&config) {

@@ -14,6 +14,7 @@ use super::others::{IDLE_MS, Others};
 use super::own::Own;
 use super::page;
 use crate::node::Node;
+use crate::service_state::Way;
 use crate::{platform, systemd};
 
 /// An answer is given again for this time, and for [`REUSE_MS_PER_NODE`] for each node if that is longer.
@@ -115,7 +116,11 @@ impl Watched {
             Some(node) => self
                 .why_not_alive()
                 .or_else(|| systemd::why_not_serving(node))
-                .or_else(|| why_of_no_use(node)),
+                .or_else(|| why_of_no_use(node))
+                .or_else(|| match node.service.course.borrow().way {
+                    Way::Closed(why) => node.replica_set().map(|_| why),
+                    _ => None,
+                }),
         }
     }
 

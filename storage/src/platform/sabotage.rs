@@ -115,6 +115,14 @@ pub enum Switch {
     MovedSlotNotRestored,
     /// Objects of the archive are deleted although an index that is kept names them.
     NeededImagesDeleted,
+    /// A member that is not the master runs the reads of a client of `service-port`.
+    ServiceReadsOnReplica,
+    /// A session leaves its master before its replies are sent.
+    RepliesLeftBehind,
+    /// A moved session's WATCH is forgotten, so that its transaction runs although the keys have changed.
+    WatchForgottenInMove,
+    /// After a handover the new master runs commands before the subscribers and scripts have arrived.
+    ArrivalsNotAwaited,
 }
 
 /// Whether the rule is broken on this thread.

@@ -31,7 +31,7 @@ pub fn change(
     subcommand: &[u8],
     rest: &[&[u8]],
 ) -> CommandResult<Next> {
-    let Some(handle) = context.node.cluster.clone() else {
+    let Some(handle) = context.node.cluster_of(context.session).cloned() else {
         return Err(CommandError::unknown_subcommand(context.call.arguments));
     };
     let view = handle.view();

@@ -25,7 +25,7 @@ use crate::commands::help;
 
 /// CLUSTER subcommand …
 pub fn cluster(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let Some(handle) = context.node.cluster.clone() else {
+    let Some(handle) = context.node.cluster_of(context.session).cloned() else {
         return Err(CommandError::ClusterDisabled);
     };
     let arguments = context.call.arguments;

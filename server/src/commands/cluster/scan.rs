@@ -129,7 +129,7 @@ impl<'a> Query<'a> {
 
 /// CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]
 pub fn clusterscan(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let cluster = context.node.cluster.as_ref().ok_or(CommandError::ClusterDisabled)?;
+    let cluster = context.node.cluster_of(context.session).ok_or(CommandError::ClusterDisabled)?;
     let DataContext { arguments, data, reply, .. } = &mut *context.call;
     let query = Query::parse(arguments)?;
     let is_here = |slot| matches!(cluster.view().owner(slot), Owner::Me(_) | Owner::MyMaster(_));

@@ -1,0 +1,207 @@
+//! Follows the registry: where `service-port` leads, and which sessions have to move or end.
+//!
+//! | what this member sees | new connections | sessions |
+//! |---|---|---|
+//! | another epoch, after a handover | go to the new master | move |
+//! | an election, or a master that does not answer | wait | are closed |
+//! | no majority, or for long no master | are refused | are closed |
+//! | it stops | are refused | are closed between two commands |
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use holdfast_cluster::view::{DownReason, Health, Owner, ShardRoute, View};
+use holdfast_ids::{Epoch, NodeId};
+use tokio::task::JoinSet;
+
+use super::client::ELECTION_MS_MAX;
+use super::succession;
+use crate::clients::ClientInfo;
+use crate::node::Node;
+use crate::platform::sabotage::{self, Switch};
+use crate::service_state::{Course, Way};
+use crate::{platform, route};
+
+/// If only this member misses the master, it closes the port after this time. A master that all miss counts
+/// as failed sooner.
+const SUSPECTED_MS_MAX: u64 = 2000;
+/// A recalled session that has not left after this time is closed: its client takes no replies.
+const MOVE_MS_MAX: u64 = 10_000;
+/// A new master waits this long for its predecessor's scripts and subscribers.
+const ARRIVAL_MS_MAX: u64 = 1000;
+/// A member that stops waits this long for its clients to get their last replies.
+const STOP_MS_MAX: u64 = 5000;
+/// Pause between two looks at a time limit.
+const CHECK_PERIOD_MS: u64 = 100;
+
+/// Runs as long as the node does. Does nothing outside a replica set.
+pub async fn watch_master(node: Arc<Node>) {
+    let Some(set) = node.replica_set() else { return };
+    let mut views = set.view_changes();
+    let mut watch = Watch { node: node.clone(), lacking_since_ms: None, briefing: JoinSet::new() };
+    loop {
+        watch.follow(&set.view());
+        let is_waiting = node.service.course.borrow().way == Way::Waiting;
+        tokio::select! {
+            biased;
+            changed = views.changed() => if changed.is_err() { return },
+            () = platform::sleep_ms(CHECK_PERIOD_MS), if is_waiting => {}
+        }
+    }
+}
+
+struct Watch {
+    node: Arc<Node>,
+    /// Since when there is no master for this member; monotonic clock.
+    lacking_since_ms: Option<u64>,
+    /// Tells the successor of the last handover what to wait for.
+    briefing: JoinSet<()>,
+}
+
+impl Watch {
+    fn follow(&mut self, view: &View) {
+        let (node, me) = (self.node.clone(), view.routes.me);
+        let shard = match route::owner_of_all(&view.routes) {
+            Owner::Me(shard) | Owner::MyMaster(shard) | Owner::Other(shard) => Some(shard),
+            Owner::Unassigned => None,
+        };
+        let silent = view.nodes.iter().filter(|member| member.liveness.health != Health::Fine);
+        let silent: Vec<NodeId> = silent.map(|member| member.record.id).collect();
+        let way = self.way(view.routes.down, shard, &silent);
+        let mut course = Course { way, successor: shard.and_then(|shard| shard.successor), silent };
+        let mut before = None;
+        node.service.course.send_if_modified(|known| {
+            if known.way == Way::STOPPING {
+                course.way = Way::STOPPING;
+            }
+            before = (*known != course).then(|| std::mem::replace(known, course.clone()));
+            before.is_some()
+        });
+        let (Some(before), Some(shard)) = (before, shard) else { return };
+        let is_deaf = shard.master == me || course.successor == Some(me);
+        node.channels.is_deaf_to_members.store(is_deaf, Ordering::Release);
+        match (course.successor, before.successor) {
+            (Some(successor), earlier) if earlier != Some(successor) && shard.master == me => {
+                self.briefing = JoinSet::new();
+                platform::spawn_in(
+                    &mut self.briefing,
+                    succession::brief(node.clone(), successor, shard.epoch),
+                );
+            }
+            // It was given up.
+            (None, Some(_)) if course.way == before.way && course.way != Way::STOPPING => {
+                self.briefing = JoinSet::new();
+                node.service.arrivals.announce(None);
+            }
+            _ => {}
+        }
+        if course.way != before.way {
+            change_way(&node, before.way, course.way, shard);
+        }
+    }
+
+    fn way(&mut self, down: Option<DownReason>, shard: Option<&ShardRoute>, silent: &[NodeId]) -> Way {
+        use DownReason::{CatchingUp, Copy, Minority, NoLease, NotJoined, SlotFailed, SlotUnassigned};
+        let since_ms = self.lacking_since_ms.take();
+        let shard = match (down, shard) {
+            (Some(Minority), _) => return Way::Closed("most members do not answer"),
+            (Some(Copy), _) => return Way::Closed("a copy of a member that runs"),
+            (Some(NotJoined | CatchingUp), _) => return Way::Closed("catching up with the other members"),
+            (Some(SlotUnassigned), _) | (_, None) => return Way::Closed("the replica set is not formed"),
+            (Some(NoLease | SlotFailed) | None, Some(shard)) => shard,
+        };
+        if !shard.electing && !silent.contains(&shard.master) {
+            return Way::To(shard.master, shard.epoch);
+        }
+        let now_ms = platform::monotonic_ms();
+        let waited_ms = now_ms - *self.lacking_since_ms.insert(since_ms.unwrap_or(now_ms));
+        match shard.electing || shard.failed {
+            true if waited_ms > self.node.config.snapshot().cluster_node_timeout + ELECTION_MS_MAX => {
+                Way::Closed("the replica set has no master")
+            }
+            false if waited_ms > SUSPECTED_MS_MAX => Way::Closed("the master does not answer this member"),
+            _ => Way::Waiting,
+        }
+    }
+}
+
+fn change_way(node: &Arc<Node>, before: Way, way: Way, shard: &ShardRoute) {
+    let Way::To(master, epoch) = way else {
+        if let Way::Closed(why) = way {
+            tracing::warn!(why, "service-port is closed");
+        }
+        // Another member may know of a newer epoch already, and have brought sessions here for it.
+        let ends = |client: &&Arc<ClientInfo>| client.stay.epoch().is_some_and(|of| of <= shard.epoch);
+        return node.clients.all().iter().filter(ends).for_each(|client| client.kill());
+    };
+    let arrivals = &node.service.arrivals;
+    match before {
+        _ if master != node.store.node_id() => arrivals.follow(epoch),
+        Way::To(predecessor, _) if predecessor != master && !sabotage::is_on(Switch::ArrivalsNotAwaited) => {
+            platform::spawn(open_after_arrivals(node.clone(), epoch));
+        }
+        _ => arrivals.open(epoch),
+    }
+    if matches!(before, Way::To(..)) {
+        recall_own(node, |of| of < epoch);
+        let node = node.clone();
+        platform::spawn(async move {
+            platform::sleep_ms(MOVE_MS_MAX).await;
+            let is_late = |client: &&Arc<ClientInfo>| client.stay.epoch().is_some_and(|of| of < epoch);
+            node.clients.all().iter().filter(is_late).for_each(|client| client.kill());
+        });
+    }
+}
+
+/// Recalls the sessions of the clients whose sockets this member has.
+fn recall_own(node: &Node, is_over: impl Fn(Epoch) -> bool) {
+    let clients = node.clients.all();
+    clients.iter().filter(|client| client.socket.get().is_some()).for_each(|client| client.recall(&is_over));
+}
+
+async fn open_after_arrivals(node: Arc<Node>, epoch: Epoch) {
+    let arrivals = &node.service.arrivals;
+    let complete = async {
+        loop {
+            let changed = arrivals.changed();
+            if arrivals.are_complete() {
+                return;
+            }
+            changed.await;
+        }
+    };
+    if platform::within_ms(ARRIVAL_MS_MAX, complete).await.is_none() {
+        tracing::info!(
+            waited_ms = ARRIVAL_MS_MAX,
+            "not all subscribers and scripts have come from the last master"
+        );
+    }
+    arrivals.open(epoch);
+}
+
+/// For a member that stops: closes `service-port`, and its clients between two commands. So each request has
+/// its reply or has not run.
+pub async fn close_clients(node: &Node) {
+    if node.replica_set().is_none() {
+        return;
+    }
+    node.service.course.send_modify(|course| course.way = Way::STOPPING);
+    recall_own(node, |_| true);
+    let of_service_port = || node.clients.all().into_iter().filter(|client| client.is_of_service_port);
+    let all_closed = async {
+        while of_service_port().next().is_some() {
+            // After a handover the other members recall theirs.
+            if !node.is_replica() {
+                of_service_port().for_each(|client| client.recall(|_| true));
+            }
+            platform::sleep_ms(CHECK_PERIOD_MS / 10).await;
+        }
+    };
+    if platform::within_ms(STOP_MS_MAX, all_closed).await.is_none() {
+        let clients = of_service_port().inspect(|client| client.kill()).count();
+        tracing::warn!(
+            clients,
+            "clients of service-port are disconnected before they have taken their replies"
+        );
+    }
+}

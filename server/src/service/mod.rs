@@ -1,0 +1,27 @@
+//! `service-port`: on every member of a replica set it leads to the master (decision 0021).
+//!
+//! The member that has a client's socket decides where the session runs: here, or on the master, to which it
+//! forwards the bytes without parsing them. When the master changes, it *recalls* the session. The old master
+//! sends the replies that it owes, and returns the session with the input that has not run. If it cannot, or
+//! if an election replaces it, the connection is closed. No member keeps a copy of what it has sent, so no
+//! request can run twice.
+//!
+//! Modules in layer order, lowest first.
+
+/// Reads and writes a link.
+mod link;
+/// The master's side of a link: runs the sessions of forwarded clients.
+mod hosting;
+/// A worker's links to other members.
+mod links;
+/// One client of `service-port`, on the member that has its socket.
+mod client;
+/// Tells the successor in a handover what to wait for.
+mod succession;
+/// Follows the registry: where the port leads, and which sessions have to move or end.
+mod master_watch;
+
+pub use client::serve;
+pub use hosting::host;
+pub use links::Links;
+pub use master_watch::{close_clients, watch_master};

@@ -1,0 +1,234 @@
+//! A planned failover is invisible: connections move to the new master with all that they have.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use holdfast_tests::client::{Client, Reply};
+use holdfast_tests::cluster::PATIENCE;
+use holdfast_tests::replica_set::ReplicaSet;
+
+use crate::SUITE;
+use crate::one_redis::{dialogue, say, send, wait_for_blocked};
+
+/// The clients of one member, each in another state.
+struct Clients {
+    id: String,
+    in_transaction: Client,
+    watching: Client,
+    subscriber: Client,
+    blocked: Client,
+    reading_stream: Client,
+    waiting: (String, Client),
+    stranger: Client,
+    closed: [Client; 3],
+}
+
+impl Clients {
+    fn of(set: &ReplicaSet, member: usize) -> Self {
+        let after = |commands: &[&str]| {
+            let mut client = set.service_client(member);
+            for command in ["AUTH app secret"].iter().chain(commands) {
+                let reply = say(&mut client, command);
+                assert!(!reply.starts_with("ERR") && !reply.starts_with("NO"), "{command}: {reply}");
+            }
+            client
+        };
+        let waiting_in = |command: &str| {
+            let mut client = after(&[]);
+            send(&mut client, command);
+            client
+        };
+        let mut in_transaction = after(&["HELLO 3", "SELECT 5", "CLIENT SETNAME mine"]);
+        let id = say(&mut in_transaction, "CLIENT ID");
+        dialogue(&mut in_transaction, &[("MULTI", "OK"), (&format!("INCR n{member}"), "QUEUED")]);
+        // Half of a request.
+        in_transaction.send_raw(b"*2\r\n$4\r\nECHO\r\n$4\r\nha").unwrap();
+        let mut waiting = after(&[]);
+        let waiting_id = say(&mut waiting, "CLIENT ID");
+        send(&mut waiting, "WAIT 3 0");
+        let mut target = after(&["HELLO 3"]);
+        let redirect = format!("CLIENT TRACKING ON REDIRECT {}", say(&mut target, "CLIENT ID"));
+        Self {
+            id,
+            in_transaction,
+            watching: after(&["WATCH untouched"]),
+            subscriber: after(&["SUBSCRIBE news", "PSUBSCRIBE n*"]),
+            blocked: waiting_in("BLMOVE jobs taken LEFT RIGHT 0"),
+            reading_stream: waiting_in("XREAD BLOCK 0 STREAMS events $"),
+            waiting: (waiting_id, waiting),
+            stranger: set.service_client(member),
+            closed: [after(&[&redirect]), target, after(&["MONITOR"])],
+        }
+    }
+
+    fn check(mut self, script: &str) {
+        self.in_transaction.send_raw(b"lf\r\n").unwrap();
+        assert_eq!(self.in_transaction.read().unwrap().flat(), "QUEUED");
+        dialogue(&mut self.in_transaction, &[("EXEC", "1 half"), (&format!("EVALSHA {script} 0"), "42")]);
+        let line = say(&mut self.in_transaction, "CLIENT INFO");
+        for field in [&format!("id={} ", self.id), "name=mine ", "db=5 ", "user=app ", "resp=3"] {
+            assert!(line.contains(field), "{field} in {line}");
+        }
+        dialogue(&mut self.watching, &[("MULTI", "OK"), ("PING", "QUEUED"), ("EXEC", "Null")]);
+        assert_eq!(self.subscriber.read().unwrap().flat(), "message news after");
+        assert_eq!(self.subscriber.read().unwrap().flat(), "pmessage n* news after");
+        assert_eq!(self.blocked.read().unwrap().flat(), "job");
+        assert_eq!(self.reading_stream.read().unwrap().flat(), "events 2-0 f v");
+        while say(&mut self.watching, &format!("CLIENT UNBLOCK {}", self.waiting.0)) != "1" {
+            assert!(!self.waiting.1.is_closed());
+        }
+        assert_eq!(self.waiting.1.read().unwrap(), Reply::Integer(2));
+        dialogue(&mut self.stranger, &[("PING", "NOAUTH")]);
+        for mut client in self.closed {
+            let end = std::iter::repeat_with(|| client.read()).find_map(Result::err).unwrap();
+            assert_ne!(end.kind(), std::io::ErrorKind::WouldBlock, "a cache or a monitor is not told");
+        }
+    }
+}
+
+#[test]
+fn sessions_move_with_all_that_they_have() {
+    let set = ReplicaSet::formed(SUITE, "sessions", &[]);
+    let mut admin = set.service_client(2);
+    let script = say(&mut admin, "SCRIPT LOAD return~~42");
+    dialogue(&mut admin, &[("ACL SETUSER app on >secret ~* &* +@all", "OK"), ("XADD events 1-0 f v", "1-0")]);
+    let mut operators = [0, 1, 2].map(|member| set.client(member));
+    dialogue(&mut admin, &[("ACL SETUSER default >root", "OK")]);
+    let all = [0, 1, 2].map(|member| Clients::of(&set, member));
+    set.wait_until("the clients to wait", PATIENCE, || {
+        let list = say(&mut admin, "CLIENT LIST");
+        (list.matches("flags=b").count() < 9).then_some(list)
+    });
+    // From the first member's own clients to forwarded ones and back, and from one link to another.
+    for successor in [1, 2, 0] {
+        set.wait_until("the handover", PATIENCE, || {
+            Some(say(&mut operators[successor], "CLUSTER FAILOVER")).filter(|reply| reply != "OK")
+        });
+        assert_eq!(say(&mut admin, "WAIT 2 0"), "2");
+    }
+    dialogue(
+        &mut admin,
+        &[("PUBLISH news after", "6"), ("RPUSH jobs job job job", "3"), ("XADD events 2-0 f v", "2-0")],
+    );
+    all.into_iter().for_each(|clients| clients.check(&script));
+    set.assert_no_errors_logged();
+}
+
+#[test]
+fn busy_clients_get_no_error_miss_no_message_and_run_nothing_twice() {
+    let set = ReplicaSet::formed(SUITE, "busy", &[]);
+    let (is_over, mut subscribers) =
+        (AtomicBool::new(false), [0, 1, 2].map(|member| set.service_client(member)));
+    subscribers.iter_mut().for_each(|client| dialogue(client, &[("SUBSCRIBE c0 c1 c2", "subscribe")]));
+    let write = |member: usize| {
+        let (mut client, mut count) = (set.service_client(member), 0);
+        while !is_over.load(Ordering::Relaxed) {
+            for next in count + 1..=count + 4 {
+                send(&mut client, &format!("INCR n{member}"));
+                send(&mut client, &format!("PUBLISH c{member} {next}"));
+            }
+            for _ in 0..4 {
+                count += 1;
+                assert_eq!(
+                    [(); 2].map(|()| client.read().unwrap()),
+                    [Reply::Integer(count), Reply::Integer(3)]
+                );
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        send(&mut client, &format!("PUBLISH c{member} end"));
+        client.read().unwrap();
+    };
+    let listen = |mut client: Client| {
+        let (mut heard, mut ends) = ([0; 3], 0);
+        while ends < 3 {
+            let words: Vec<String> = client.read().unwrap().array().iter().map(Reply::flat).collect();
+            let channel: usize = words[1][1..].parse().unwrap();
+            match (&*words[0], &*words[2]) {
+                ("subscribe", _) => {}
+                (_, "end") => ends += 1,
+                (_, number) => {
+                    heard[channel] += 1;
+                    assert_eq!(number, heard[channel].to_string());
+                }
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        let _writers = [0, 1, 2].map(|member| scope.spawn(move || write(member)));
+        let _listeners = subscribers.map(|client| scope.spawn(move || listen(client)));
+        for round in 1..=9 {
+            set.hand_over_to(round % 3);
+            set.wait_until_settled();
+        }
+        is_over.store(true, Ordering::Relaxed);
+    });
+    set.assert_no_errors_logged();
+}
+
+#[test]
+fn a_member_that_stops_answers_every_request_that_has_run() {
+    let mut set = ReplicaSet::formed(SUITE, "stops", &[]);
+    // The master, then a member that forwards.
+    for member in [0, 0] {
+        let (mut stays, mut blocked) = (set.service_client(1), set.service_client(member));
+        dialogue(&mut stays, &[("FLUSHALL", "OK")]);
+        send(&mut blocked, "BRPOP jobs 0");
+        wait_for_blocked(&set, set.master(), 1);
+        let clients: Vec<Client> = (0..8).map(|_| set.service_client(member)).collect();
+        let count = |mut client: Client| {
+            std::iter::repeat_with(|| client.try_call(&["INCR", "n"]))
+                .map_while(Result::ok)
+                .map(|it| it.integer())
+                .count()
+        };
+        let answered: usize = std::thread::scope(|scope| {
+            let counting: Vec<_> =
+                clients.into_iter().map(|client| scope.spawn(move || count(client))).collect();
+            while say(&mut stays, "GET n").parse().unwrap_or(0) < 100 {}
+            set.stop(member);
+            counting.into_iter().map(|thread| thread.join().unwrap()).sum()
+        });
+        assert!(blocked.read().is_err());
+        dialogue(
+            &mut stays,
+            &[("GET n", &answered.to_string()), ("LPUSH jobs one", "1"), ("LLEN jobs", "1")],
+        );
+        set.restart(member);
+        set.wait_until_settled();
+    }
+    set.assert_no_errors_logged();
+}
+
+/// Prints the figures of docs/replica-set.md. Use an optimised build.
+#[test]
+#[ignore = "a measurement"]
+fn longest_wait_and_memory_of_a_thousand_connections() {
+    let set = ReplicaSet::formed(SUITE, "thousand", &[]);
+    let resident_kib = || set.nodes[0].resident_kib() + set.nodes[1].resident_kib();
+    let before_kib = resident_kib();
+    let mut clients: Vec<Client> = (0..1000).map(|_| set.service_client(1)).collect();
+    clients.iter_mut().for_each(|client| dialogue(client, &[("SET k v", "OK")]));
+    println!(
+        "an idle forwarded connection: {:.1} KB on both nodes",
+        (resident_kib() - before_kib) as f64 / 1000.0
+    );
+    let mut clients: Vec<Client> = (0..1000).map(|number| set.service_client(number % 3)).collect();
+    for round in 1..=6 {
+        let mut longest = Duration::ZERO;
+        std::thread::scope(|scope| {
+            let handover = scope.spawn(|| set.hand_over_to(round % 3));
+            // One more round after its end.
+            let mut rounds_left = 2;
+            while rounds_left > 0 {
+                let began = Instant::now();
+                clients.iter_mut().for_each(|client| send(client, "SET k v"));
+                clients.iter_mut().for_each(|client| assert!(client.read().unwrap().is_ok()));
+                longest = longest.max(began.elapsed());
+                rounds_left -= usize::from(handover.is_finished());
+            }
+        });
+        println!("handover {round}: all of 1,000 clients had their reply within {longest:?}");
+        set.wait_until_settled();
+    }
+}
