@@ -46,11 +46,10 @@ pub struct Handle {
     status: Arc<Status>,
     requests: Requests,
     byte_source: Arc<LogByteSource>,
-    /// `None` without a cluster.
-    cluster: Option<ClusterPart>,
+    cluster: ClusterPart,
 }
 
-/// What only a node in a cluster has.
+/// The parts of the bus that the handle uses without asking the driver.
 #[derive(Clone)]
 pub struct ClusterPart {
     /// Knows the in-sync set, and acknowledges by it.
@@ -69,7 +68,7 @@ impl Handle {
         status: Arc<Status>,
         requests: Requests,
         byte_source: Arc<LogByteSource>,
-        cluster: Option<ClusterPart>,
+        cluster: ClusterPart,
     ) -> Self {
         Self { status, requests, byte_source, cluster }
     }
@@ -139,9 +138,9 @@ impl Handle {
         self.status.replicas_changed().await;
     }
 
-    /// What a write waits for, and which replicas are in sync. Empty without a cluster.
+    /// What a write waits for, and which replicas are in sync.
     pub fn sync_state(&self) -> SyncState {
-        self.cluster.as_ref().map(|cluster| cluster.replicas.sync_state()).unwrap_or_default()
+        self.cluster.replicas.sync_state()
     }
 
     /// How this master's replicas caught up with its log.
@@ -182,10 +181,9 @@ impl Handle {
 
     /// How many members may still have the secret that is being replaced.
     pub fn nodes_with_old_secret(&self) -> usize {
-        let Some(cluster) = &self.cluster else { return 0 };
         let view = self.view();
         let others = view.nodes.iter().filter(|node| !node.myself).map(|node| node.record.id);
-        cluster.me.identity().secrets.count_uninformed(others)
+        self.cluster.me.identity().secrets.count_uninformed(others)
     }
 
     /// The nodes whose votes count in the metadata group. They follow the registry's voters a moment later.
@@ -213,9 +211,7 @@ impl Handle {
     /// Sends a message that a client published to the other nodes, at most once. Never waits: it drops the
     /// message if too many are queued.
     pub fn publish(&self, published: Published) {
-        if let Some(cluster) = &self.cluster {
-            cluster.pubsub.publish(published);
-        }
+        self.cluster.pubsub.publish(published);
     }
 
     // ---- commands for other nodes ----
@@ -226,10 +222,7 @@ impl Handle {
     /// # Errors
     /// When the other node does not answer, or is of a version that does not know such connections.
     pub async fn dial_server(&self, node: NodeId, kind: FrameKind) -> Result<BusConnection, String> {
-        match &self.cluster {
-            Some(cluster) => dial_server(cluster.me.clone(), cluster.book.clone(), node, kind).await,
-            None => Err("this node is in no cluster".to_owned()),
-        }
+        dial_server(self.cluster.me.clone(), self.cluster.book.clone(), node, kind).await
     }
 
     // ---- this node's data ----
@@ -249,9 +242,7 @@ impl Handle {
     /// CONFIG SET of a directive that the cluster core uses. It takes effect with the driver's next step.
     /// `write-ack in-sync` takes effect for this node's own acknowledgements before this returns.
     pub fn configure(&self, settings: Settings) {
-        if let Some(cluster) = &self.cluster {
-            cluster.replicas.set_write_ack(settings.write_ack);
-        }
+        self.cluster.replicas.set_write_ack(settings.write_ack);
         self.requests.send_and_forget(Request::Settings(settings));
     }
 
@@ -263,9 +254,7 @@ impl Handle {
     /// Notes that CONFIG SET has changed the log's `appendfsync`. When this returns, writes are acknowledged
     /// by the new value.
     pub fn follow_fsync_policy(&self) {
-        if let Some(cluster) = &self.cluster {
-            cluster.replicas.refresh();
-        }
+        self.cluster.replicas.refresh();
     }
 
     // ---- requests to the driver ----

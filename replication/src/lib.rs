@@ -26,9 +26,7 @@ pub mod requests;
 pub mod transfer;
 /// The server's interface to the cluster.
 pub mod handle;
-/// What a master without a cluster asks of its replicas for FAILOVER.
-pub mod hand_over;
-/// Replication without a cluster (REPLICAOF).
+/// The role of a node without a cluster.
 pub mod standalone;
 /// Runs this node's part in its cluster. Start reading here.
 pub mod bus;
@@ -39,10 +37,9 @@ pub mod bus;
 mod samples;
 
 pub use bus::{BusConfig, ServerCallbacks, StartError, start};
-pub use hand_over::HandOverError;
 pub use handle::Handle;
 pub use requests::Announced;
-pub use standalone::{Standalone, StandaloneConfig, start_standalone};
+pub use standalone::Standalone;
 pub use status::moves::{MoveName, MoveStage, SlotMove, new_move_name};
 pub use status::replication::{LinkState, MasterLink, OwnPart, ReplicaInfo, ReplicaSync, SyncState};
 pub use wire::published::Published;

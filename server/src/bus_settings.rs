@@ -14,7 +14,7 @@ use crate::platform::sabotage::{self, Switch};
 use crate::users::{Users, hash_of};
 
 /// The bus's port is this much above the clients' port (Redis Cluster specification, "The Cluster bus").
-const BUS_PORT_OFFSET: u16 = 10_000;
+pub const BUS_PORT_OFFSET: u16 = 10_000;
 /// As `cluster-secret-previous`: there was no secret.
 const NO_SECRET: &str = "none";
 
@@ -118,8 +118,8 @@ pub fn bus_secrets(config: &SharedConfig, users: &Arc<Users>) -> Secrets {
     Secrets { join_password: is_or_was_without.then_some(join_password), ..configured_secrets(&snapshot) }
 }
 
-/// `cluster-secret` and `cluster-secret-previous`. Without a cluster nothing takes their place.
-pub fn configured_secrets(config: &Config) -> Secrets {
+/// `cluster-secret` and `cluster-secret-previous`.
+fn configured_secrets(config: &Config) -> Secrets {
     let secret = |text: &String| (!text.is_empty()).then(|| text.as_bytes().to_vec());
     let previous = secret(&config.cluster_secret_previous).filter(|it| it != NO_SECRET.as_bytes());
     Secrets { current: secret(&config.cluster_secret), previous, join_password: None }

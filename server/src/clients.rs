@@ -97,7 +97,7 @@ pub struct ClientInfo {
     pub is_tracking: AtomicBool,
     /// It is notified by prefixes (CLIENT TRACKING … BCAST).
     pub is_broadcast: AtomicBool,
-    /// A replica without a cluster sends it to the master (CLIENT CAPA redirect).
+    /// It has said CLIENT CAPA redirect. CLIENT LIST shows that; no node answers with REDIRECT.
     pub follows_redirects: AtomicBool,
     /// The connection is to be closed.
     pub killed: AtomicBool,

@@ -74,8 +74,6 @@ pub mod latency;
 pub mod slot_marks;
 /// Holding commands back: CLIENT PAUSE and handovers.
 pub mod pause;
-/// Whether a FAILOVER is under way.
-pub mod failover_state;
 /// Asks the node to stop.
 pub mod shutdown;
 /// The known Lua scripts, and those that run.

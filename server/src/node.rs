@@ -25,7 +25,6 @@ use crate::clients::Clients;
 use crate::command_log::CommandLogs;
 use crate::config::SharedConfig;
 use crate::databases::Databases;
-use crate::failover_state::FailoverState;
 use crate::followers::Followers;
 use crate::function_libraries::Libraries;
 use crate::hot_keys::HotKeys;
@@ -76,8 +75,8 @@ pub struct Node {
     pub config: SharedConfig,
     /// The cluster, in cluster mode and in a replica set.
     pub cluster: Option<holdfast_replication::Handle>,
-    /// Replication without a cluster.
-    pub standalone: Option<holdfast_replication::Standalone>,
+    /// The role of a lone node.
+    pub standalone: Option<Arc<holdfast_replication::Standalone>>,
     /// The databases that SELECT can choose.
     pub databases: Databases,
     /// The connected clients.
@@ -128,8 +127,6 @@ pub struct Node {
     pub migrating_bytes: AtomicUsize,
     /// Holds commands back: CLIENT PAUSE and handovers.
     pub pause: Arc<Pause>,
-    /// Whether a FAILOVER is under way.
-    pub failover: FailoverState,
     /// Whether the node was asked to stop.
     pub shutdown: Shutdown,
     /// When the node started, wall clock, ms.
@@ -160,7 +157,7 @@ impl Node {
         store: Arc<Store>,
         config: SharedConfig,
         cluster: Option<holdfast_replication::Handle>,
-        standalone: Option<holdfast_replication::Standalone>,
+        standalone: Option<Arc<holdfast_replication::Standalone>>,
         BusParts { pause, channels, users }: BusParts,
         worker_count: usize,
         checkpoint_wanted: mpsc::UnboundedSender<&'static str>,
@@ -216,7 +213,6 @@ impl Node {
             peak_memory_bytes: AtomicU64::new(0),
             used_memory_bytes: AtomicU64::new(0),
             buffer_bytes: AtomicU64::new(0),
-            failover: FailoverState::default(),
             shutdown: Shutdown::default(),
             checkpoint_wanted,
             config,
@@ -301,14 +297,17 @@ impl Node {
         self.queue_numbers.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Whether this node is a replica, in a cluster or without one.
+    /// Whether this node is a replica, or only reads a member's directory.
     pub fn is_replica(&self) -> bool {
-        self.peers().is_some_and(|peers| peers.is_replica())
+        match &self.cluster {
+            Some(cluster) => cluster.is_replica(),
+            None => self.standalone.as_ref().is_some_and(|standalone| standalone.is_read_only()),
+        }
     }
 
-    /// The replication of this node's data, in a cluster or without one.
+    /// The replication of this node's data. A lone node has none.
     pub fn peers(&self) -> Option<&holdfast_replication::Handle> {
-        self.cluster.as_ref().or(self.standalone.as_ref().map(|standalone| &standalone.handle))
+        self.cluster.as_ref()
     }
 
     /// Whether this node deletes expired keys: a master does, while its log takes records. A replica only

@@ -18,7 +18,6 @@ mod interrupt;
 use std::ffi::{OsStr, OsString};
 use std::future::poll_fn;
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::task::Poll;
 use std::time::Duration;
@@ -78,11 +77,6 @@ pub fn fill_with_secret(bytes: &mut [u8]) -> io::Result<()> {
     SystemRandom::new()
         .fill(bytes)
         .map_err(|_| io::Error::other("the operating system gives no random numbers"))
-}
-
-/// Looks up a host name, and returns its first address.
-pub fn resolve(host: &str, port: u16) -> Option<SocketAddr> {
-    (host, port).to_socket_addrs().ok()?.next()
 }
 
 /// Blocks the calling thread (DEBUG SLEEP).
@@ -257,21 +251,6 @@ pub fn list_directory(path: &Path) -> io::Result<Vec<String>> {
 /// The absolute path. If the working directory no longer exists, the path as it is.
 pub fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
-}
-
-/// Sends a request on a new connection, and returns the beginning of the answer. With an empty request it
-/// only connects. Blocks for up to two seconds.
-///
-/// # Errors
-/// When there is no connection, or no answer in time.
-pub fn first_answer(address: SocketAddr, request: &[u8]) -> io::Result<String> {
-    use std::io::Read as _;
-    const PATIENCE: std::time::Duration = std::time::Duration::from_secs(1);
-    let (mut stream, mut answer) = (std::net::TcpStream::connect_timeout(&address, PATIENCE)?, [0; 1024]);
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.write_all(request)?;
-    let length = if request.is_empty() { 0 } else { stream.read(&mut answer)? };
-    Ok(String::from_utf8_lossy(&answer[..length]).into_owned())
 }
 
 /// Replaces a file's contents and keeps its permissions. If the machine stops meanwhile, either the old or

@@ -2,6 +2,7 @@
 //! it in the opposite order.
 
 use std::ffi::OsString;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -9,12 +10,12 @@ use std::sync::atomic::Ordering;
 
 use holdfast_ids::Zone;
 use holdfast_replication::bus::HoldWrites;
-use holdfast_replication::standalone::STREAM_PORT_OFFSET;
 use holdfast_replication::wire::certificates::Certificates;
 use holdfast_replication::wire::frame::FrameKind;
 use holdfast_replication::wire::secrets::Secrets;
-use holdfast_replication::{BusConfig, ServerCallbacks, StandaloneConfig, start_standalone};
+use holdfast_replication::{BusConfig, ServerCallbacks, Standalone};
 use holdfast_storage::checkpoint::manifest::ManifestError;
+use holdfast_storage::data_dir::DataDirError;
 use holdfast_storage::log::{LogConfig, OpenError};
 use holdfast_storage::platform::{files, panics, threads};
 use holdfast_storage::store::{Damage, NewDirectory, Restart, Store, StoreConfig, StoreError};
@@ -106,7 +107,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     let tls = Tls::of(&snapshot)?;
     let certificates = tls.as_ref().map(Tls::of_bus).unwrap_or_default();
     let (store, restart) = open_store(&snapshot, &bus_settings::bus_secrets(&config, &users), &certificates)
-        .map_err(|error| refusal_text(Path::new(&snapshot.dir), &error))?;
+        .map_err(|error| refusal_text(&snapshot, &error))?;
     if let Some(why) = &restart.recovery.torn {
         // Usual after a crash: the files of the log are used again, and have old records behind the new ones.
         tracing::info!(
@@ -150,7 +151,11 @@ fn watch(config: &Config) -> Result<Arc<Watched>, String> {
 }
 
 /// The message for data that cannot be served: the reason, and what to do if no other node can help.
-fn refusal_text(root: &Path, error: &StoreError) -> String {
+fn refusal_text(config: &Config, error: &StoreError) -> String {
+    let root = Path::new(&config.dir);
+    if let StoreError::Directory(DataDirError::OfRedis { found }) = error {
+        return format!("{error}. {}", how_to_import(config, found));
+    }
     let is_log_lacking = matches!(
         error,
         StoreError::LogLost { .. }
@@ -178,6 +183,26 @@ fn refusal_text(root: &Path, error: &StoreError) -> String {
         ),
         None => error.to_string(),
     }
+}
+
+/// The command that brings a file of Redis into this node, once the node runs in another directory.
+fn how_to_import(config: &Config, found: &Path) -> String {
+    let bound = config.bind.iter().find_map(|host| host.trim_start_matches('-').parse::<IpAddr>().ok());
+    let host = bound.filter(|ip| !ip.is_unspecified()).unwrap_or(Ipv4Addr::LOCALHOST.into());
+    let tls = if config.port == 0 { " --tls" } else { "" };
+    let command = |file: &Path| {
+        let file = platform::absolute(file).display().to_string().replace('\'', r"'\''");
+        format!("holdfast import --from '{file}' --to {}{tls}", SocketAddr::new(host, config.any_port()))
+    };
+    let mut text = format!("When it serves, this command brings the keys in:\n    {}", command(found));
+    let dump = found.with_file_name("dump.rdb");
+    if dump != found && files::exists(&dump).unwrap_or(false) {
+        text += &format!(
+            "\nIf Redis last ran with `appendonly no`, use this one instead:\n    {}",
+            command(&dump)
+        );
+    }
+    text
 }
 
 /// Opens the data. If they are damaged, another member of the shard can help in a cluster. Without a cluster
@@ -273,16 +298,13 @@ fn serve(
     let (senders, receivers): (Vec<_>, Vec<_>) = (0..workers).map(|_| mpsc::unbounded_channel()).unzip();
     let (mut cluster, mut standalone) = (None, None);
     if snapshot.cluster_enabled {
-        if !snapshot.replicaof.is_empty() {
-            return Err("replicaof directive not allowed in cluster mode: use CLUSTER REPLICATE".into());
-        }
         let bus = bus_config(snapshot, bus_settings::bus_secrets(&config, &parts.users), certificates)?;
         let callbacks = server_callbacks(&parts, &config, senders.clone(), shown.clone());
         let handle = holdfast_replication::start(bus, store.clone(), callbacks);
         cluster = Some(handle.map_err(|error| error.to_string())?);
     } else {
-        let started = start_standalone(standalone_config(snapshot, certificates)?, store.clone());
-        standalone = Some(started.map_err(|error| format!("replication does not start: {error}"))?);
+        let started = Standalone::start(store.clone());
+        standalone = Some(started.map_err(|error| format!("the node cannot begin to serve: {error}"))?);
     }
     let (checkpoint_wanted, checkpoints) = mpsc::unbounded_channel();
     let node = Node::new(store, config, cluster, standalone, parts, workers, checkpoint_wanted);
@@ -367,50 +389,6 @@ pub(crate) fn bus_config(
         secrets,
         certificates,
         settings: bus_settings::core_settings(config),
-    })
-}
-
-/// The settings for replication without a cluster. Without `cluster-secret` there is none.
-pub(crate) fn standalone_config(
-    config: &Config,
-    certificates: Certificates,
-) -> Result<StandaloneConfig, String> {
-    let secrets = bus_settings::configured_secrets(config);
-    let port = match config.cluster_port {
-        0 => config.any_port().checked_add(STREAM_PORT_OFFSET).filter(|_| config.any_port() > 0),
-        port => Some(port),
-    };
-    let listeners = match port {
-        _ if secrets.current.is_none() => {
-            tracing::info!(
-                "no holdfast node can follow this one: for that, set the same cluster-secret on both"
-            );
-            Ok(Vec::new())
-        }
-        Some(port) => listener::bind(&config.bind, port, BUS_BACKLOG, "cluster-port"),
-        None => Err(format!("port {} leaves no room for it", config.any_port())),
-    };
-    let listeners = listeners.unwrap_or_else(|error| {
-        tracing::warn!(error, "no replica can follow this node: its log stream has no port");
-        Vec::new()
-    });
-    let master = match config.replicaof.as_slice() {
-        [] => None,
-        [host, port] => {
-            let port = port.parse().map_err(|_| format!("replicaof: {port:?} is no port"))?;
-            let master = platform::resolve(host, port);
-            Some(master.ok_or_else(|| format!("replicaof: the host {host:?} is not known"))?)
-        }
-        _ => return Err("replicaof takes a host and a port".into()),
-    };
-    let timeout_ms = config.repl_timeout * 1000;
-    Ok(StandaloneConfig {
-        listeners,
-        data_port: config.any_port(),
-        secrets,
-        certificates,
-        timeout_ms,
-        master,
     })
 }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_cluster::change::Change;
 use holdfast_ids::{SlotId, SlotRange};
-use holdfast_replication::{Handle, start_standalone};
+use holdfast_replication::{Handle, Standalone};
 use holdfast_storage::store::Store;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
@@ -75,15 +75,10 @@ impl TestNode {
             let started = holdfast_replication::start(bus, store.clone(), callbacks);
             cluster = Some(started.expect("the bus starts"));
         } else {
-            let config = start::standalone_config(&snapshot, Default::default()).expect("valid options");
-            standalone = Some(start_standalone(config, store.clone()).expect("replication starts"));
+            standalone = Some(Standalone::start(store.clone()).expect("the node leads"));
         }
         let (checkpoint_wanted, _) = mpsc::unbounded_channel();
         let node = Node::new(store, config, cluster, standalone, parts, 1, checkpoint_wanted);
-        if node.cluster.is_none() {
-            // Until replication has begun an epoch, the slots are closed to commands.
-            wait_until("the node serves", || node.store.slots().are_open_to_commands());
-        }
         Self { node, _directory: directory }
     }
 
@@ -115,6 +110,22 @@ impl TestNode {
                 && client.reply().to_short_text() == "OK"
         });
         this
+    }
+
+    /// A new replica of this cluster's only node.
+    pub fn add_replica(&self) -> Self {
+        let (port, bus_port) = (free_port().to_string(), free_port().to_string());
+        let replica = Self::open(&["--port", &port, "--cluster-port", &bus_port, "--cluster-enabled", "yes"]);
+        let master_bus = self.node.config.snapshot().cluster_port;
+        block_on(replica.peers().meet(Ipv4Addr::LOCALHOST.into(), master_bus)).expect("the nodes meet");
+        let follow = format!("CLUSTER REPLICATE {}", self.node.store.node_id());
+        wait_until("the replica follows", || replica.client().call(&follow) == "OK");
+        replica
+    }
+
+    /// Has a lone node refuse writes from now on, as a replica does.
+    pub fn become_replica(&self) {
+        self.node.standalone.as_ref().expect("a lone node").only_read();
     }
 
     fn peers(&self) -> &Handle {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use holdfast_cluster::stored_users::UserRules;
-use holdfast_ids::{ClusterId, DatabaseId, Lsn, SlotId};
+use holdfast_ids::{ClusterId, DatabaseId, Lsn, ShardId, SlotId};
 use holdfast_replication::Handle;
 use holdfast_storage::log::{LogHealth, ReplyPoint};
 use holdfast_storage::mutation::{Expiry, Mutation};
@@ -104,7 +104,7 @@ fn append<T>(
 ) -> CommandResult<Option<Changed<T>>> {
     if node.is_replica() {
         return Err(CommandError::Text(
-            "READONLY A replica has the users of its master: change them there".into(),
+            "READONLY This node only reads a member's directory: change the users in its cluster".into(),
         ));
     }
     match node.store.log().health() {
@@ -146,7 +146,7 @@ pub struct FollowedUsers {
 }
 
 impl FollowedUsers {
-    /// Without a cluster: takes the users that the master's log has brought. Tells idle clients of any
+    /// On a lone node: takes the users that its log has. Tells idle clients of any
     /// change.
     pub async fn follow(&mut self, node: &Node) {
         let (slots, users) = (node.store.slots(), &node.users);
@@ -174,7 +174,9 @@ impl FollowedUsers {
         {
             return;
         }
-        if registry.nodes.len() > 1 {
+        // A replica set that has grown from a lone node has the id of that node's shard.
+        let is_own = registry.shards.contains_key(&ShardId(registry.cluster.0));
+        if registry.nodes.len() > 1 && !is_own {
             tracing::warn!(
                 "this node has users, and its cluster has none: they count only here, and only until a restart. Any ACL SETUSER here stores them for all nodes"
             );

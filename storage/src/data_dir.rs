@@ -114,7 +114,6 @@ impl DataDir {
                 earlier: EarlierStarts::default(),
                 in_group: false,
                 has_log: false,
-                has_followed: false,
                 images: ImageTally::default(),
             },
         };
@@ -333,17 +332,6 @@ impl DataDir {
         self.change(|identity| identity.has_log = true)
     }
 
-    /// Notes durably that the node follows a master without a cluster.
-    ///
-    /// # Errors
-    /// When the header cannot be written.
-    pub fn set_has_followed(&self) -> Result<(), DataDirError> {
-        if self.identity().has_followed {
-            return Ok(());
-        }
-        self.change(|identity| identity.has_followed = true)
-    }
-
     /// Whether the log is sure to have everything that this node ever acknowledged: no power cut can have
     /// taken its end, and it was not deleted to be copied anew.
     pub fn is_log_complete(&self) -> bool {
@@ -478,7 +466,7 @@ fn refuse_data_of_redis(root: &Path) -> Result<(), DataDirError> {
     const OF_REDIS: [&str; 3] = ["appendonlydir", "appendonly.aof", "dump.rdb"];
     let mut found = OF_REDIS.iter().map(|name| root.join(name));
     match found.find(|path| files::exists(path).unwrap_or(false)) {
-        Some(found) => Err(DataDirError::OfRedis { path: root.to_owned(), found }),
+        Some(found) => Err(DataDirError::OfRedis { found }),
         None => Ok(()),
     }
 }

@@ -97,7 +97,7 @@ pub(crate) fn tokens_above(notes: &Keyspace, newest: SlotSequence, epoch: Epoch,
 fn own_number(sequence: SlotSequence, epoch: Epoch) -> i64 {
     /// Exceeds the number of a slot's records that a new master can lack of those its predecessor wrote.
     const LOST_MAX: i64 = 1 << 32;
-    // Without a cluster, epochs are counted in the upper 32 bits of the number.
+    // A directory that was detached from its cluster counts its epochs in the upper 32 bits.
     let epoch = match epoch.0 {
         epoch @ ..=0xffff_ffff => epoch,
         epoch => epoch >> 32,

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 
-use crate::client::Client;
+use crate::client::{Client, Reply};
 use crate::cluster::{ClusterUnderTest, PATIENCE, Suite};
 use crate::cluster_view;
 use crate::ports::free_port;
@@ -67,22 +67,39 @@ impl ReplicaSet {
         self.ask(index, &["CONFIG", "GET", "witness"]).flat() == "witness yes"
     }
 
+    /// A master, and a second member that runs and can [`Self::join`]. For tests that need a replica and no
+    /// failover.
+    pub fn master_and_spare(suite: Suite, name: &str, options: &[&str]) -> Self {
+        let mut set = Self::stopped(suite, name, 2, options);
+        set.restart_all();
+        assert!(set.ask(0, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]).is_ok());
+        set.wait_until("the master to serve", PATIENCE, || {
+            Some(set.ask(0, &["EXISTS", "key"]))
+                .filter(|reply| *reply != Reply::Integer(0))
+                .map(|it| it.flat())
+        });
+        set
+    }
+
     /// Forms the replica set of its running members. The first one becomes the master.
     pub fn form(&self) {
         assert!(self.ask(0, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]).is_ok());
-        let (first, id) = (self.nodes[0].address(), self.id(0));
-        for index in 1..self.nodes.len() {
-            let (ip, port) = (first.ip().to_string(), first.port().to_string());
-            assert!(self.ask(index, &["CLUSTER", "MEET", &ip, &port]).is_ok());
-            if self.is_witness(index) {
-                continue;
-            }
-            self.wait_until("a member to join", PATIENCE, || {
-                let reply = self.ask(index, &["CLUSTER", "REPLICATE", &id]);
-                (!reply.is_ok()).then(|| reply.to_string())
-            });
-        }
+        (1..self.nodes.len()).for_each(|index| self.join(index));
         self.wait_until_settled();
+    }
+
+    /// Makes a running member a replica of the first one, or its witness.
+    pub fn join(&self, index: usize) {
+        let (first, id) = (self.nodes[0].address(), self.id(0));
+        let (ip, port) = (first.ip().to_string(), first.port().to_string());
+        assert!(self.ask(index, &["CLUSTER", "MEET", &ip, &port]).is_ok());
+        if self.is_witness(index) {
+            return;
+        }
+        self.wait_until("a member to join", PATIENCE, || {
+            let reply = self.ask(index, &["CLUSTER", "REPLICATE", &id]);
+            (!reply.is_ok()).then(|| reply.to_string())
+        });
     }
 
     /// The address of a member that leads to the master.

@@ -218,7 +218,6 @@ fn without_a_secret_the_bus_listens_on_loopback_only() {
     for (name, options, is_open) in [
         ("cluster", &["--cluster-enabled", "yes"][..], false),
         ("cluster with a secret", &["--cluster-enabled", "yes", "--cluster-secret", "s"], true),
-        ("no cluster, with a secret", &["--cluster-secret", "s"], true),
     ] {
         let options = [&["--wal-segment-size", "1mb", "--bind", "*"], options].concat();
         let node = Node::started(SUITE.binary, &directory.path().join(name), &options);

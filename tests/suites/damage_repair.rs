@@ -12,7 +12,7 @@ use holdfast_ids::Lsn;
 use holdfast_storage::log::reader;
 use holdfast_storage::log::{RecordView, VisitError};
 use holdfast_tests::client::Reply;
-use holdfast_tests::cluster::{ClusterUnderTest, Suite, text_of, wait_for};
+use holdfast_tests::cluster::{ClusterUnderTest, Suite, text_of};
 use holdfast_tests::cluster_view::{cluster_info, info, info_number};
 use holdfast_tests::process::Node;
 
@@ -399,41 +399,6 @@ fn damage_that_a_checkpoint_covers_does_not_keep_a_lone_node_from_starting() {
     }
     let (is_sound, output) = verify();
     assert!(is_sound, "{output}");
-}
-
-#[test]
-fn a_replica_takes_a_full_copy_after_its_masters_log_was_salvaged() {
-    let directory = new_directory("pair");
-    let options = [OPTIONS, &["--cluster-secret", "a secret"]].concat();
-    let mut master = Node::started(SUITE.binary, &directory.join("master"), &options);
-    let of_it = format!("127.0.0.1 {}", master.port);
-    let mut replica = Node::started(
-        SUITE.binary,
-        &directory.join("replica"),
-        &[&options[..], &["--replicaof", &of_it]].concat(),
-    );
-    let mut client = master.client();
-    for number in 0..300 {
-        let key = format!("key{number}");
-        assert!(client.call(&["SET", &key, &value(&key)]).is_ok());
-    }
-    assert_eq!(client.call(&["WAITAOF", "1", "1", "0"]).array()[1].integer(), 1);
-    drop(client);
-    replica.kill();
-    master.kill();
-    flip(&files(&master.directory().join("wal"), ".wal")[1], 4096 + 5000);
-    let (is_done, output) = output_of(salvage(master.directory(), &["--accept-loss"]));
-    assert!(is_done && output.contains("LOST"), "{output}");
-    master.start();
-    replica.start();
-    // The replica closes a connection whose reply would show data that the copy is just replacing.
-    let digest = |node: &Node| node.client().try_call(&["DEBUG", "DIGEST"]).map(|digest| digest.text());
-    wait_for("the replica to have the master's data", LONG, || {
-        let digests = (digest(&master), digest(&replica));
-        let are_equal = matches!(&digests, (Ok(one), Ok(other)) if one == other);
-        (!are_equal).then(|| format!("{digests:?}\n{}", replica.log()))
-    });
-    assert_eq!(info_number(master.address(), "sync_full").unwrap(), 1);
 }
 
 fn write_keys(node: &Node, numbers: std::ops::Range<usize>) {

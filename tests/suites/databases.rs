@@ -1,10 +1,13 @@
 //! Several databases (SELECT): on one node, after a crash, and on a replica.
 
 use holdfast_tests::client::{Client, Reply};
+use holdfast_tests::cluster::Suite;
 use holdfast_tests::process::Node;
+use holdfast_tests::replica_set::ReplicaSet;
 use holdfast_tests::same_as_redis::assert_same_as_redis;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_holdfast-under-test");
+const SUITE: Suite = Suite { binary: BINARY, target: env!("CARGO_TARGET_TMPDIR"), name: "databases" };
 
 #[test]
 fn each_database_has_its_own_keys_and_keys_can_be_moved_between_databases() {
@@ -137,19 +140,15 @@ fn all_databases_survive_a_crash_with_and_without_a_checkpoint() {
 
 #[test]
 fn a_replica_gets_all_databases_from_the_full_copy_and_from_the_log() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let master = Node::started(BINARY, &directory.path().join("master"), &["--cluster-secret", "a secret"]);
-    fill(&master);
-    let of_master = format!("127.0.0.1 {}", master.port);
-    let replica = Node::started(
-        BINARY,
-        &directory.path().join("replica"),
-        &["--cluster-secret", "a secret", "--replicaof", &of_master],
-    );
+    let set = ReplicaSet::master_and_spare(SUITE, "copy", &[]);
+    let (master, replica) = (&set.nodes[0], &set.nodes[1]);
+    fill(master);
+    set.join(1);
+    set.wait_caught_up(0, 1);
     let wait_until_equal = || {
         let digest = |node: &Node| Client::connect(node.port).ok()?.try_call(&["DEBUG", "DIGEST"]).ok();
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(120);
-        while digest(&master).is_none() || digest(&replica) != digest(&master) {
+        while digest(master).is_none() || digest(replica) != digest(master) {
             assert!(std::time::Instant::now() < deadline, "the replica does not follow\n{}", replica.log());
             std::thread::sleep(std::time::Duration::from_millis(20));
         }

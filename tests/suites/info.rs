@@ -3,10 +3,13 @@
 use std::time::{Duration, Instant};
 
 use holdfast_tests::client::Client;
+use holdfast_tests::cluster::Suite;
 use holdfast_tests::process::Node;
+use holdfast_tests::replica_set::ReplicaSet;
 use tempfile::TempDir;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_holdfast-under-test");
+const SUITE: Suite = Suite { binary: BINARY, target: env!("CARGO_TARGET_TMPDIR"), name: "info" };
 
 fn start(options: &[&str]) -> (Node, TempDir) {
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -121,9 +124,9 @@ fn clients_that_watch_wait_or_listen_are_counted_with_their_keys() {
 
 #[test]
 fn traffic_of_clients_and_of_replicas_is_counted() {
-    let (master, _directory) = start(&["--io-threads", "1", "--cluster-secret", "a secret"]);
-    let (replica, _its_directory) =
-        start(&["--cluster-secret", "a secret", "--replicaof", "127.0.0.1", &master.port.to_string()]);
+    let set = ReplicaSet::master_and_spare(SUITE, "traffic", &["--io-threads", "1"]);
+    let (master, replica) = (&set.nodes[0], &set.nodes[1]);
+    set.join(1);
     let (mut client, mut writer, value) = (master.client(), master.client(), "v".repeat(10_000));
     let mut write = || run(&mut writer, &format!("SET key {value}"));
     for name in [

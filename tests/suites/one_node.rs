@@ -15,7 +15,7 @@ mod key_events;
 mod own_words;
 mod pubsub;
 mod release;
-mod replicaof;
+mod replicas;
 mod script_answers;
 mod scripting;
 mod secrets;

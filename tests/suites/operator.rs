@@ -87,10 +87,15 @@ fn a_node_does_not_start_beside_a_redis_dump_and_import_copies_its_keys() {
     // Start holdfast on Redis's directory, as if only the binary had been replaced.
     let output = holdfast(&["server", "--port", &(port + 1).to_string(), "--dir", dir]);
     let text = text_of(&output);
-    assert!(
-        !output.status.success() && text.contains("dump.rdb") && text.contains("holdfast import"),
-        "{text}"
-    );
+    let advice = format!("holdfast import --from '{dir}/dump.rdb' --to 127.0.0.1:{}", port + 1);
+    assert!(!output.status.success() && text.contains(&advice), "{text}");
+    let elsewhere = tempfile::tempdir().expect("a temporary directory");
+    let mut node = holdfast_tests::process::Node::new(SUITE.binary, elsewhere.path(), &[]);
+    node.set_address(std::net::Ipv4Addr::LOCALHOST, port + 1);
+    node.start();
+    let output = Command::new("sh").args(["-c", &advice.replacen("holdfast", SUITE.binary, 1)]).output();
+    let text = text_of(&output.expect("a shell"));
+    assert_eq!(node.client().call(&["DBSIZE"]).integer(), 7, "{text}");
 
     let to = cluster.addresses()[0].clone();
     let output = holdfast(&["import", "--from", &format!("127.0.0.1:{port}"), "--to", &to]);

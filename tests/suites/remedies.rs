@@ -172,18 +172,20 @@ fn bgsave_saves_the_data_of_a_segment_that_cannot_be_repaired() {
 }
 
 #[test]
-fn the_keys_of_a_single_node_enter_a_cluster_by_import() {
+fn the_keys_of_a_detached_directory_enter_a_cluster_by_import() {
     let cluster = ClusterUnderTest::lone_nodes(SUITE, "single", 1, &[]);
     answers(&cluster.nodes[0], "CLUSTER ADDSLOTSRANGE 0 16383", "OK");
     answers(&cluster.nodes[0], "GET key", "Null");
-    let mut single = Node::started(SUITE.binary, &cluster.directory_of(1), &["--cluster-secret", "a secret"]);
-    assert_eq!(ask(&single, "SET key value"), "OK");
+    let mut single = Node::started(SUITE.binary, &cluster.directory_of(1), &["--cluster-enabled", "yes"]);
     single.kill();
+    single.add_options(&["--cluster-enabled", "no"]);
     single.start();
-    answers(&single, "SET key newer", "OK");
+    assert!(ask(&single, "SET key value").starts_with("READONLY"));
+    assert_eq!(ask(&single, "REPLICAOF NO ONE"), "OK");
+    assert_eq!(ask(&single, "SET key newer"), "OK");
     single.kill();
     single.add_options(&["--cluster-enabled", "yes"]);
-    does_not_start(&mut single, "this directory belongs to a node without a cluster");
+    does_not_start(&mut single, "this directory was detached from its cluster");
     single.add_options(&["--cluster-enabled", "no"]);
     single.start();
     let said =

@@ -6,6 +6,8 @@ use holdfast_tests::cluster::Suite;
 mod members;
 #[path = "replica_set/past.rs"]
 mod past;
+#[path = "replica_set/growing.rs"]
+mod growing;
 #[path = "replica_set/one_redis.rs"]
 mod one_redis;
 #[path = "replica_set/handovers.rs"]

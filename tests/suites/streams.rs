@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use holdfast_tests::client::{Client, Reply};
 use holdfast_tests::cluster::{ClusterUnderTest, PATIENCE, Suite, wait_for};
 use holdfast_tests::process::Node;
+use holdfast_tests::replica_set::ReplicaSet;
 use holdfast_tests::same_as_redis::assert_same_as_redis;
 
 const SUITE: Suite = Suite {
@@ -208,15 +209,9 @@ fn without_times(reply: Reply) -> Reply {
 
 #[test]
 fn xread_blocked_on_a_replica_gets_new_entries() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let master =
-        Node::started(SUITE.binary, &directory.path().join("master"), &["--cluster-secret", "a secret"]);
-    let of_master = format!("127.0.0.1 {}", master.port);
-    let replica = Node::started(
-        SUITE.binary,
-        &directory.path().join("replica"),
-        &["--cluster-secret", "a secret", "--replicaof", &of_master],
-    );
+    let set = ReplicaSet::master_and_spare(SUITE, "replica", &[]);
+    let (master, replica) = (&set.nodes[0], &set.nodes[1]);
+    set.join(1);
     master.client().call(&["XADD", "s", "1", "f", "v"]);
     let deadline = Instant::now() + PATIENCE;
     let length = || Client::connect(replica.port).ok()?.try_call(&["XLEN", "s"]).ok();
@@ -226,14 +221,14 @@ fn xread_blocked_on_a_replica_gets_new_entries() {
     }
     let mut reader = replica.client();
     reader.send(&["XREAD", "BLOCK", "0", "STREAMS", "s", "$"]).expect("sent");
-    while blocked_clients(&replica) == 0 {
+    while blocked_clients(replica) == 0 {
         std::thread::sleep(Duration::from_millis(2));
     }
     for number in ["2", "3"] {
         master.client().call(&["XADD", "s", number, "f", "v"]);
         assert_eq!(ids_of(&reader.read().expect("an answer")), [format!("{number}-0")]);
         reader.send(&["XREAD", "BLOCK", "0", "STREAMS", "s", "$"]).expect("sent");
-        while blocked_clients(&replica) == 0 {
+        while blocked_clients(replica) == 0 {
             std::thread::sleep(Duration::from_millis(2));
         }
     }

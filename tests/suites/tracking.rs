@@ -4,11 +4,14 @@
 use std::time::{Duration, Instant};
 
 use holdfast_tests::client::{Client, Reply};
+use holdfast_tests::cluster::Suite;
 use holdfast_tests::differential::without_advice;
 use holdfast_tests::process::Node;
+use holdfast_tests::replica_set::ReplicaSet;
 use holdfast_tests::same_as_redis::{RecordedServer, assert_same_as_redis};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_holdfast-under-test");
+const SUITE: Suite = Suite { binary: BINARY, target: env!("CARGO_TARGET_TMPDIR"), name: "tracking" };
 
 /// Records what a client receives until PONG, because messages may come between replies.
 fn record_until_pong(server: &mut RecordedServer<'_>, name: &str, client: &mut Client) {
@@ -197,14 +200,9 @@ fn a_lower_tracking_table_limit_invalidates_keys_at_once() {
 
 #[test]
 fn a_replica_invalidates_keys_that_its_master_changes() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let master = Node::started(BINARY, &directory.path().join("master"), &["--cluster-secret", "a secret"]);
-    let of_master = format!("127.0.0.1 {}", master.port);
-    let replica = Node::started(
-        BINARY,
-        &directory.path().join("replica"),
-        &["--cluster-secret", "a secret", "--replicaof", &of_master],
-    );
+    let set = ReplicaSet::master_and_spare(SUITE, "replica", &[]);
+    let (master, replica) = (&set.nodes[0], &set.nodes[1]);
+    set.join(1);
     assert!(master.client().call(&["SET", "k", "1"]).is_ok());
     let deadline = Instant::now() + Duration::from_secs(120);
     let value = || Client::connect(replica.port).ok()?.try_call(&["GET", "k"]).ok();

@@ -86,13 +86,8 @@ fn a_node_that_stood_still_during_a_change_serves_nothing_by_the_old_rules() {
 #[test]
 fn without_a_cluster_users_are_in_the_log_and_the_files_can_bring_a_lost_login_back() {
     let directory = tempfile::tempdir().unwrap();
-    let mut master =
-        Node::started(BINARY, &directory.path().join("master"), &["--cluster-secret", "a secret"]);
-    let follows = ["--cluster-secret", "a secret", "--replicaof", "127.0.0.1", &master.port.to_string()];
-    let replica = Node::started(BINARY, &directory.path().join("replica"), &follows);
+    let mut master = Node::started(BINARY, directory.path(), &[]);
     assert_eq!(call(&mut master.client(), "ACL SETUSER app on >secret +flushall +client"), "OK");
-    wait_for("the user at the replica", PATIENCE, || (!may_log_in(&replica, "secret")).then(String::new));
-    assert!(call(&mut replica.client(), "ACL SETUSER other").starts_with("READONLY"));
     let mut app = master.client();
     assert_eq!(
         ["AUTH app secret", "CLIENT SETNAME web", "FLUSHALL"].map(|command| call(&mut app, command)),
@@ -115,9 +110,7 @@ fn without_a_cluster_users_are_in_the_log_and_the_files_can_bring_a_lost_login_b
     master.add_options(&["--users-from-file", "yes"]);
     master.start();
     assert_eq!(call(&mut master.client(), "ACL SETUSER app on >new"), "OK");
-    wait_for("the new users at the replica", PATIENCE, || {
-        (call(&mut replica.client(), "PING") != "PONG").then(String::new)
-    });
+    assert!(may_log_in(&master, "new") && call(&mut master.client(), "PING") == "PONG");
 }
 
 #[test]

@@ -73,18 +73,11 @@ fn metrics_and_health_checks_follow_the_loss_of_one_machine_and_of_two() {
 
 #[test]
 fn a_node_that_would_answer_clients_with_nothing_is_not_ready() {
-    let nowhere = free_port().to_string();
     let empty = ["--cluster-enabled", "yes", "--cluster-require-full-coverage", "no"];
-    let cases: [(&str, &[&str], &str); 2] = [
-        ("empty", &empty, "in no cluster"),
-        ("orphan", &["--replicaof", "127.0.0.1", &nowhere], "waits for its master"),
-    ];
-    for (name, options, why) in cases {
-        let (mut node, port) = (Node::new(SUITE.binary, &watched::folder(name), options), free_port());
-        node.add_options(&["--metrics-port", &port.to_string()]);
-        node.start();
-        wait_for_readiness(port, 503, why);
-    }
+    let (mut node, port) = (Node::new(SUITE.binary, &watched::folder("empty"), &empty), free_port());
+    node.add_options(&["--metrics-port", &port.to_string()]);
+    node.start();
+    wait_for_readiness(port, 503, "in no cluster");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use holdfast_replication::standalone::STREAM_PORT_OFFSET;
+use holdfast_server::bus_settings::BUS_PORT_OFFSET;
 use holdfast_server::health::node_line::parse_fields;
 pub use holdfast_server::health::node_line::{NodeLine, address_text, parse_nodes};
 use holdfast_server::secrets;
@@ -182,7 +182,7 @@ impl NodeClient {
                 .for_each(|node| node.host.clone_from(&node.hostname));
         }
         // With `tls-cluster yes` nodes announce only their ports for TLS. The bus is above the other one.
-        let plain_port = |node: &NodeLine| node.bus_port.saturating_sub(STREAM_PORT_OFFSET);
+        let plain_port = |node: &NodeLine| node.bus_port.saturating_sub(BUS_PORT_OFFSET);
         let is_other_port =
             |node: &NodeLine| node.has("myself") && node.port != self.port && plain_port(node) == self.port;
         if !self.uses_tls

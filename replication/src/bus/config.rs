@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use holdfast_cluster::Registry;
+use holdfast_cluster::asks::ProposalError;
 use holdfast_cluster::change::{NodeAddress, Refusal, directive};
 use holdfast_cluster::interface::Settings;
 use holdfast_cluster::stored_users::StoredUsers;
@@ -75,13 +76,15 @@ pub enum StartError {
         /// The directory that should hold it.
         path: std::path::PathBuf,
     },
-    /// The data directory belongs to a node without a cluster that has begun log epochs of its own.
+    /// The data directory was detached from its cluster.
     #[error(
-        "this directory belongs to a node without a cluster that has begun log epochs of its own (after REPLICAOF NO ONE, a power cut, \
-         or a restart with a cluster-secret), and a cluster cannot continue its log. Start this node without cluster-enabled, start a cluster with empty directories, and copy the keys: \
-         holdfast import --from HOST:PORT --to HOST:PORT"
+        "this directory was detached from its cluster by REPLICAOF NO ONE, and no cluster can continue its log. Start this node without \
+         cluster-enabled and replica-set, start new members with empty directories, and copy the keys: holdfast import --from HOST:PORT --to HOST:PORT"
     )]
-    StandaloneDirectory,
+    DetachedDirectory,
+    /// The new cluster of a node that was a lone one has not recorded its epoch or its slots.
+    #[error("this lone node could not become a member ({0}); its data are unchanged. Start it again")]
+    NotGrown(ProposalError),
     /// The node's `replica-set` is not the one with which its directory was used.
     #[error(
         "this directory belongs to a node with {before}, and the node is started with {now}. Set it back. To change it, start new \

@@ -52,6 +52,8 @@ mod own_start;
 mod member_key;
 /// How this node joins another cluster, or founds one of its own.
 mod membership;
+/// A lone node's first start as a member.
+mod grow;
 
 /// Interval at which the core gets the time and the log's positions.
 const TICK_MS: u64 = 100;

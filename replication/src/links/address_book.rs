@@ -103,11 +103,12 @@ impl AddressBook {
     }
 
     /// Adds a node that is in no registry.
+    #[cfg(test)]
     pub fn learn_at(&self, node: NodeId, addresses: NodeAddresses) {
         self.0.write().insert(node, Entry::at(addresses, false));
     }
 
-    /// A node has connected from there. That counts if nothing else is known of it, as without a cluster.
+    /// A node has connected from there. That counts until the registry has its address.
     pub fn saw(&self, node: NodeId, addresses: NodeAddresses) {
         let mut book = self.0.write();
         if book.get(&node).is_none_or(|known| known.is_seen) {

@@ -150,13 +150,6 @@ impl Status {
         self.is_replica.load(Ordering::Acquire)
     }
 
-    /// Without a cluster: sets whether this node is a replica.
-    pub fn set_is_replica(&self, is_replica: bool) {
-        if self.is_replica.swap(is_replica, Ordering::AcqRel) != is_replica {
-            self.role_changes.send_replace(());
-        }
-    }
-
     /// Until when this node may serve as master, in the time of
     /// [`platform::now_ms`](crate::platform::now_ms).
     pub fn lease_until_ms(&self) -> u64 {

@@ -511,12 +511,8 @@ impl FollowTask {
             Message::Follow { .. }
             | Message::Ack { .. }
             | Message::Leaves { .. }
-            | Message::AskLead { .. }
-            | Message::TakeOver { .. }
-            | Message::FollowOther { .. }
-            | Message::Agreed
             | Message::AskLog { .. } => Err(PeerError::UnexpectedMessage("only a replica sends that").into()),
-            Message::Leads { .. } | Message::LogBytes { .. } | Message::OtherHistory { .. } => {
+            Message::LogBytes { .. } | Message::OtherHistory { .. } => {
                 Err(PeerError::UnexpectedMessage("an answer without a question").into())
             }
         }

@@ -457,8 +457,7 @@ impl Replicas {
         // allows.
         let position =
             |node: &NodeId| state.replicas.get(node).map_or(Lsn::ZERO, |replica| replica.progress.written);
-        // Without a cluster no replica is in a registry. Each one that has followed since this node leads may
-        // come back.
+        // A new replica may follow before this node's registry has it.
         let for_lagging_replicas = state.members.iter().chain(state.replicas.keys()).map(position).min();
         self.store.set_needed_by_replicas(NeededByReplicas { for_full_copy, for_lagging_replicas });
         let now_ms = platform::now_ms();

@@ -84,21 +84,29 @@ pub enum RoleDone {
 
 /// Why an order was not carried out.
 #[derive(Debug, thiserror::Error)]
-enum RoleError {
+pub enum RoleError {
+    /// The log takes no records.
     #[error(transparent)]
     Append(#[from] AppendError),
+    /// The data cannot be loaded.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The data cannot be replaced.
     #[error(transparent)]
     Rebuild(#[from] RebuildError),
+    /// The slot images are damaged.
     #[error("this node's slot images are damaged: it cannot lead before it has copied them")]
     Damaged,
+    /// The task that did the work has failed.
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
+    /// The operating system gives no thread, or no random numbers.
+    #[error(transparent)]
+    System(#[from] std::io::Error),
 }
 
 /// A node that could not take its role, because its log cannot be written, tries again after this time.
-const ROLE_AGAIN_MS: u64 = 500;
+pub(crate) const ROLE_AGAIN_MS: u64 = 500;
 
 /// Holds clients' writes (true), or lets them go on (false).
 pub type HoldWrites = Arc<dyn Fn(bool) + Send + Sync>;
@@ -319,37 +327,7 @@ impl RoleKeeper {
     async fn lead(&mut self, shard: ShardId, epoch: Epoch) -> Result<(), RoleError> {
         self.leave_role().await;
         let me = self.context.me.identity().node;
-        self.run_blocking(move |member| {
-            let store = &member.store;
-            if store.shard_id() != shard {
-                tracing::warn!(%shard, was = %store.shard_id(), "this node is the master of another shard now, and starts with no data");
-                store.restart_as_empty_member(me, shard, Lsn::ZERO, Vec::new())?;
-            }
-            if store.use_outdated()? {
-                tracing::warn!(
-                    "these data are from before this node's last start, and an operator has accepted that: this node leads with them"
-                );
-            }
-            if store.is_damaged() {
-                return Err(RoleError::Damaged);
-            }
-            if !store.is_complete() && store.log().end().lsn > Lsn::ZERO {
-                tracing::error!("this node leads with data that a copy left incomplete");
-                store.keep_unfinished_copy()?;
-            } else if !store.is_complete() {
-                store.mark_complete()?;
-            }
-            member.raise_fence(shard, epoch);
-            // Not earlier: work for the old master may have gone on after its connection had ended.
-            store.apply_all()?;
-            member.write_appended()?;
-            if store.log().epoch() < epoch {
-                store.log().start_epoch(epoch, me, platform::wall_clock_ms())?;
-            }
-            member.set_trusted();
-            Ok(())
-        })
-        .await?;
+        self.run_blocking(move |member| begin_to_lead(member, me, shard, epoch)).await?;
         self.context.member.set_stream(true, 0);
         self.context.status.set_master_link(None);
         self.replicas.set_role(ReplicationRole::Master(me));
@@ -421,4 +399,42 @@ impl RoleKeeper {
         self.context.member.set_stream(true, 0);
         Ok(())
     }
+}
+
+/// Makes data and log ready for this node to lead the shard in this epoch. The slots must be closed. May wait
+/// for the disk.
+pub(crate) fn begin_to_lead(
+    member: &ShardMember,
+    me: NodeId,
+    shard: ShardId,
+    epoch: Epoch,
+) -> Result<(), RoleError> {
+    let store = &member.store;
+    if store.shard_id() != shard {
+        tracing::warn!(%shard, was = %store.shard_id(), "this node is the master of another shard now, and starts with no data");
+        store.restart_as_empty_member(me, shard, Lsn::ZERO, Vec::new())?;
+    }
+    if store.use_outdated()? {
+        tracing::warn!(
+            "these data are from before this node's last start, and an operator has accepted that: this node leads with them"
+        );
+    }
+    if store.is_damaged() {
+        return Err(RoleError::Damaged);
+    }
+    if !store.is_complete() && store.log().end().lsn > Lsn::ZERO {
+        tracing::error!("this node leads with data that a copy left incomplete");
+        store.keep_unfinished_copy()?;
+    } else if !store.is_complete() {
+        store.mark_complete()?;
+    }
+    member.raise_fence(shard, epoch);
+    // Not earlier: work for the old master may have gone on after its connection had ended.
+    store.apply_all()?;
+    member.write_appended()?;
+    if store.log().epoch() < epoch {
+        store.log().start_epoch(epoch, me, platform::wall_clock_ms())?;
+    }
+    member.set_trusted();
+    Ok(())
 }

@@ -133,16 +133,6 @@ impl Sender {
 
     /// Serves the node at the other end until the connection ends.
     pub async fn serve(self: Arc<Self>, connection: BusConnection, from: SocketAddr) {
-        self.serve_after(None, connection, from).await;
-    }
-
-    /// As [`Self::serve`]. `first` is the connection's first message, if the caller has read it.
-    pub async fn serve_after(
-        self: Arc<Self>,
-        first: Option<bytes::Bytes>,
-        connection: BusConnection,
-        from: SocketAddr,
-    ) {
         let peer = connection.peer;
         let connection = match adopt(connection) {
             Ok(connection) => connection,
@@ -151,7 +141,7 @@ impl Sender {
             }
         };
         let BusConnection { mut reader, mut writer, .. } = connection;
-        let error = match self.serve_until_error(first, peer, from, &mut reader, &mut writer).await {
+        let error = match self.serve_until_error(peer, from, &mut reader, &mut writer).await {
             Ok(never) => match never {},
             Err(error) => error,
         };
@@ -182,24 +172,13 @@ impl Sender {
 
     async fn serve_until_error(
         &self,
-        first: Option<bytes::Bytes>,
         peer: NodeId,
         address: SocketAddr,
         reader: &mut BusReader,
         writer: &mut BusWriter,
     ) -> Result<std::convert::Infallible, SendError> {
-        let body = match first {
-            Some(body) => body,
-            None => next_body(reader, self.node_timeout_ms).await?,
-        };
+        let body = next_body(reader, self.node_timeout_ms).await?;
         let first_message = Message::decode(&body)?;
-        if let Message::AskLead { .. } = first_message {
-            let lead = *self.mastership.borrow();
-            let Some(Mastership { shard, epoch }) = lead else { return Err(SendError::NotMaster) };
-            let leads = Message::Leads { shard: shard.0.to_vec(), epoch: epoch.0 };
-            writer.send(&leads.encode()?).await?;
-            return Err(SendError::Answered);
-        }
         if let Message::AskLog { .. } = first_message {
             return self.serve_log_bytes(peer, body.clone(), reader, writer).await;
         }

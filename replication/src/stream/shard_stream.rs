@@ -1,5 +1,4 @@
-//! The parts of a node that copy its shard's log, connected with each other. Each driver (with or without a
-//! cluster) has one of these.
+//! The parts of a node that copy its shard's log, connected with each other.
 
 use std::sync::Arc;
 

@@ -1,14 +1,11 @@
 //! FORMAT: messages of the log stream, as MessagePack arrays in the bus's frames.
 //!
 //! ```text
-//! replica → master   AskLead, or: Follow, then Ack whenever a position moves, Heartbeat when nothing does, Leaves before it goes away
-//! master → replica   Leads, Refused, or: [CutTo] Chunk…, or: CopyBegins Image… CopyEnds Chunk…; Heartbeat when idle
+//! replica → master   Follow, then Ack whenever a position moves, Heartbeat when nothing does, Leaves before it goes away
+//! master → replica   Refused, or: [CutTo] Chunk…, or: CopyBegins Image… CopyEnds Chunk…; Heartbeat when idle
 //!
 //! member → member    AskLog, repeatedly: asks for records that are damaged in its own log
 //! member → member    LogBytes to each AskLog, or OtherHistory or Refused, which end the connection
-//!
-//! master → replica   without a cluster (FAILOVER): TakeOver or FollowOther
-//! replica → master   Agreed or Refused, which end the connection
 //! ```
 //!
 //! Variants are written by name and fields by position: new ones go to the end. A node that receives a
@@ -114,19 +111,6 @@ pub enum Message<'a> {
         /// Why, for the receiver's log.
         reason: String,
     },
-    /// Sent in place of Follow by a node without a cluster: asks which shard the receiver leads.
-    AskLead {
-        /// The oldest epoch that the asking node still accepts.
-        fence: u64,
-    },
-    /// The answer to AskLead. The connection ends after it.
-    Leads {
-        /// The shard (20 bytes).
-        #[serde(with = "serde_bytes")]
-        shard: Vec<u8>,
-        /// Its epoch.
-        epoch: u64,
-    },
     /// Sent in place of Follow to any member of the shard, master or not: asks for the records of its log
     /// from `from` on. The other fields describe the asking node's log, so that it is not sent records of
     /// another history.
@@ -169,18 +153,6 @@ pub enum Message<'a> {
         /// The epoch in which the replica follows.
         epoch: u64,
     },
-    /// Sent in place of Follow by a master without a cluster: the receiver, its replica, is to lead.
-    TakeOver {
-        /// The receiver refuses if its log ends before this LSN.
-        needed_lsn: u64,
-    },
-    /// Sent in place of Follow by a master that has handed over: its replica is to follow the new master.
-    FollowOther {
-        /// The address of the new master's clients' port, as text.
-        master: String,
-    },
-    /// The answer to TakeOver and FollowOther.
-    Agreed,
 }
 
 /// How far a full copy has come.
@@ -233,14 +205,9 @@ impl<'a> Message<'a> {
             | Self::Leaves { epoch } => Some(epoch),
             Self::Follow { .. }
             | Self::Refused { .. }
-            | Self::AskLead { .. }
-            | Self::Leads { .. }
             | Self::AskLog { .. }
             | Self::LogBytes { .. }
-            | Self::OtherHistory { .. }
-            | Self::TakeOver { .. }
-            | Self::FollowOther { .. }
-            | Self::Agreed => None,
+            | Self::OtherHistory { .. } => None,
         }
     }
 }
@@ -262,8 +229,6 @@ mod tests {
                 copy: Some(CopyProgress { epoch: 4, start_lsn: 300, next_slot: 16384 }),
                 data_port: 7000,
             },
-            Message::AskLead { fence: 3 },
-            Message::Leads { shard: vec![7; 20], epoch: 4 },
             Message::Chunk { epoch: 4, at: 900, committed_lsn: 880, bytes: vec![0, 255, 3].into() },
             Message::CutTo { epoch: 4, lsn: 500 },
             Message::CopyBegins { epoch: 4, start_lsn: 9, history: vec![(1, 0)], resume_slot: 16383 },
@@ -283,9 +248,6 @@ mod tests {
             Message::LogBytes { at: 600, bytes: vec![0, 255, 3] },
             Message::Leaves { epoch: 4 },
             Message::OtherHistory { epoch: 4, same: 500 },
-            Message::TakeOver { needed_lsn: 900 },
-            Message::FollowOther { master: "10.0.0.2:7000".to_owned() },
-            Message::Agreed,
         ]
     }
 

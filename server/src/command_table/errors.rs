@@ -79,11 +79,6 @@ pub enum CommandError {
         /// `host:port`.
         address: String,
     },
-    /// Without a cluster: this node is a replica, and the client should go to its master.
-    Redirect {
-        /// `host:port`.
-        address: String,
-    },
     /// In cluster mode: the command's keys belong to several slots.
     CrossSlot,
     /// The part of a partitioned sorted set cannot answer just now. The node that asked tries again.
@@ -260,7 +255,6 @@ impl fmt::Display for CommandError {
                 );
             }
             Self::Moved { slot, address } => return write!(f, "MOVED {slot} {address}"),
-            Self::Redirect { address } => return write!(f, "REDIRECT {address}"),
             Self::CrossSlot => "CROSSSLOT Keys in request don't hash to the same slot",
             Self::TryAgain => "TRYAGAIN The part of the set cannot answer now",
             Self::OwnLimit(text) => text,

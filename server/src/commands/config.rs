@@ -2,6 +2,7 @@
 
 use crate::bus_address;
 use crate::command_table::CommandId;
+use crate::command_table::arguments::is;
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, Next, NodeContext};
 use crate::commands::{acl, help};
@@ -10,15 +11,6 @@ use crate::node::Node;
 use crate::resp::ReplyWriter;
 use crate::session::Session;
 use crate::users::{DEFAULT, Subject, lines};
-
-/// REPLICAOF and FAILOVER change the master. A file that names the former one makes a master drop its data at
-/// the next start. An unchanged master keeps its text, which may be a host name.
-fn update_replicaof(node: &Node) {
-    let Some(standalone) = &node.standalone else { return };
-    let master = standalone.master();
-    let text = master.map(|master| format!("{} {}", master.ip(), master.port())).unwrap_or_default();
-    node.config.set_replicaof((master != standalone.first_master).then_some(text.as_str()));
-}
 
 fn caller(node: &Node, session: &Session) -> Caller {
     let (id, words): (_, &[&[u8]]) = (CommandId::Acl, &[b"acl", b"setuser", DEFAULT.as_bytes()]);
@@ -37,7 +29,6 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let node: &Node = context.node;
     let reply = &mut context.call.reply;
     let caller = caller(node, context.session);
-    update_replicaof(node);
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"get", patterns) => get(node, patterns, caller, reply),
         (b"set", pairs) => {
@@ -81,8 +72,10 @@ fn get(node: &Node, patterns: &[&[u8]], caller: Caller, reply: &mut ReplyWriter<
     let found = node.config.get(patterns, caller);
     reply.map(found.len());
     for (name, value) in found {
+        // The setting is kept, also by CONFIG REWRITE: it counts when the node has become a member.
+        let is_without_effect = name == "write-ack" && node.cluster.is_none();
         reply.bulk(name.as_bytes());
-        reply.bulk(value.as_bytes());
+        reply.bulk(if is_without_effect { b"local" } else { value.as_bytes() });
     }
 }
 
@@ -93,6 +86,11 @@ fn set(node: &Node, words: &[&[u8]], caller: Caller) -> CommandResult {
     if let Some((_, host)) = announced.filter(|_| node.cluster.is_some()) {
         bus_address::check_announced(&node.config.snapshot(), &String::from_utf8_lossy(host))
             .map_err(|why| CommandError::Text(format!("ERR CONFIG SET failed - {why}").into()))?;
+    }
+    let wants_replicas = |(name, value): &(&[u8], &[u8])| is(name, "WRITE-ACK") && is(value, "IN-SYNC");
+    if node.cluster.is_none() && pairs.iter().any(wants_replicas) {
+        let text = "ERR CONFIG SET failed - a lone node has no replica to wait for: write-ack in-sync needs a replica set or a cluster";
+        return Err(CommandError::Text(text.into()));
     }
     let changed = node
         .config
@@ -106,6 +104,15 @@ fn set(node: &Node, words: &[&[u8]], caller: Caller) -> CommandResult {
 mod tests {
     use crate::session::Session;
     use crate::test_node::TestNode;
+
+    #[test]
+    fn a_lone_node_does_not_claim_that_writes_wait_for_replicas_and_keeps_the_setting_for_later() {
+        let test = TestNode::standalone();
+        assert_eq!(test.client().call("CONFIG GET write-ack"), "[write-ack local]");
+        assert!(test.client().call("CONFIG SET write-ack in-sync").contains("needs a replica set"));
+        assert_eq!(test.node.config.snapshot().write_ack, crate::config::WriteAck::InSync);
+        assert_eq!(TestNode::cluster().client().call("CONFIG GET write-ack"), "[write-ack in-sync]");
+    }
 
     #[test]
     fn by_default_only_a_client_on_this_machine_changes_protected_directives() {

@@ -180,7 +180,7 @@ pub fn reset(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     Ok(Next::Reply)
 }
 
-/// READONLY. Without a cluster it matters only to a client that has said CLIENT CAPA redirect.
+/// READONLY. It matters only in a cluster.
 pub fn readonly(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     set_readonly(context, true)
 }

@@ -40,9 +40,7 @@ pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
     }
     field("connected_slaves", format_args!("{}", replicas.len()));
     let config = node.config.snapshot();
-    let good =
-        node.peers().filter(|peers| !peers.is_replica()).and_then(|peers| node.good_replicas(peers, &config));
-    if let Some((good, wanted)) = good {
+    if let Some((good, wanted)) = node.good_replicas(&config).filter(|_| !node.is_replica()) {
         field("min_slaves_good_slaves", format_args!("{good}"));
         field("min_replicas_missing", format_args!("{}", wanted.saturating_sub(good)));
     }
@@ -82,7 +80,7 @@ pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
         field("unclean_failover", format_args!("{allowed}"));
         field("last_unclean_failover_epoch", format_args!("{}", register.unclean_epoch));
     }
-    field("master_failover_state", format_args!("{}", node.failover.stage.lock().name()));
+    field("master_failover_state", format_args!("no-failover"));
     field("master_replid", format_args!("{}", node.store.shard_id()));
     field("master_replid2", format_args!("{}", "0".repeat(40)));
     field("master_repl_offset", format_args!("{end}"));

@@ -1,11 +1,5 @@
 //! ROLE and REPLICAOF; and REPLCONF, PSYNC and SYNC, with which a Redis server follows this node.
 
-use std::io::ErrorKind;
-use std::net::{IpAddr, SocketAddr};
-
-use holdfast_replication::Standalone;
-use holdfast_replication::standalone::STREAM_PORT_OFFSET;
-
 use crate::command_table::arguments::{integer, is};
 use crate::command_table::errors::CommandError;
 use crate::commands::context::{CommandResult, Next, NodeContext, encoded};
@@ -40,83 +34,44 @@ pub fn role(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     Ok(Next::Reply)
 }
 
-/// REPLICAOF, SLAVEOF
+/// REPLICAOF, SLAVEOF. A node follows no server on command. NO ONE detaches a member's directory that is read
+/// without its cluster, and changes nothing on a master.
 pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let Some(standalone) = context.node.standalone.clone() else {
-        return Err(CommandError::Text("ERR REPLICAOF not allowed in cluster mode.".into()));
-    };
-    let [_, host, port] = context.call.arguments else {
-        return Err(CommandError::wrong_arity(context.call.arguments));
-    };
-    if host.eq_ignore_ascii_case(b"no") && port.eq_ignore_ascii_case(b"one") {
-        context.node.failover.change_role(|| standalone.lead())?;
-        if context.in_transaction {
-            context.call.reply.ok();
-            return Ok(Next::Reply);
-        }
-        // Clients expect that they can write once they have the answer.
-        let protocol = context.session.protocol;
-        return Ok(Next::ReplyAfterWait(Box::pin(async move {
-            standalone.role_taken().await;
-            encoded(protocol, |reply| reply.simple("OK"))
-        })));
+    let node = context.node;
+    let refused = |text: &'static str| Err(CommandError::Text(text.into()));
+    if node.is_sharded() {
+        return refused("ERR REPLICAOF not allowed in cluster mode.");
     }
-    let port = integer(port).ok().and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0);
-    let port = port.ok_or(CommandError::Text("ERR Invalid master port".into()))?;
-    let host = String::from_utf8_lossy(host).into_owned();
-    if context.in_transaction {
-        let text = "ERR REPLICAOF inside a transaction needs the master's address, not its name";
-        let ip = host.parse::<IpAddr>().map_err(|_| CommandError::Text(text.into()))?;
-        let answer = context.node.failover.change_role(|| follow(&standalone, (ip, port).into()))?;
-        context.call.reply.simple(answer);
+    if !matches!(context.call.arguments, [_, no, one] if is(no, "NO") && is(one, "ONE")) {
+        return refused(
+            "ERR holdfast follows no server by REPLICAOF. For copies and failover use a replica set (docs/replica-set.md). \
+             To follow a Redis or Valkey server: holdfast import --follow --from HOST:PORT --to HOST:PORT",
+        );
+    }
+    if !node.is_replica() {
+        context.call.reply.ok();
         return Ok(Next::Reply);
     }
-    // Looking for the master may take seconds. Other clients are served meanwhile.
-    let (node, protocol) = (context.node.clone(), context.session.protocol);
+    let Some(standalone) = node.standalone.clone() else {
+        return refused(
+            "ERR a replica set elects its master. To make this member the master, send it CLUSTER FAILOVER",
+        );
+    };
+    if context.in_transaction {
+        return Err(CommandError::NotInTransaction);
+    }
+    let protocol = context.session.protocol;
     Ok(Next::ReplyLater(Box::pin(async move {
-        let found = platform::spawn_blocking(move || find_master(&host, port)).await;
-        let found = found.unwrap_or_else(|error| Err(format!("ERR the master was not looked up: {error}")));
-        let answer = found
-            .map_err(|text| CommandError::Text(text.into()))
-            .and_then(|master| node.failover.change_role(|| follow(&standalone, master)));
-        encoded(protocol, |reply| match answer {
-            Ok(answer) => reply.simple(answer),
-            Err(error) => reply.error(&error),
+        let detached = platform::spawn_blocking(move || standalone.detach()).await;
+        encoded(protocol, |reply| match detached.unwrap_or_else(|error| Err(error.into())) {
+            Ok(()) => reply.ok(),
+            Err(error) => {
+                reply.error(&CommandError::Text(
+                    format!("ERR the directory is still only read: {error}").into(),
+                ));
+            }
         })
     })))
-}
-
-/// The master's address. A server that is not there yet may be followed, as in Redis, but not one of another
-/// kind.
-fn find_master(host: &str, port: u16) -> Result<SocketAddr, String> {
-    let master = platform::resolve(host, port).ok_or_else(|| format!("ERR Invalid master host '{host}'"))?;
-    let answer = platform::first_answer(master, b"INFO server\r\n").unwrap_or_default();
-    let has_no_stream = || {
-        let stream = SocketAddr::new(master.ip(), port.saturating_add(STREAM_PORT_OFFSET));
-        platform::first_answer(stream, b"").is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
-    };
-    let is_other = match answer.starts_with("-NOAUTH") {
-        true => has_no_stream(),
-        false => {
-            answer.contains("redis_mode:") && !answer.contains("holdfast_version:")
-                || answer.contains("valkey_version:")
-        }
-    };
-    match is_other {
-        true => Err(format!(
-            "ERR {master} is no holdfast node that can be followed: that needs cluster-secret. To copy a Redis or Valkey server's keys, use: holdfast import --from {master} --follow"
-        )),
-        false => Ok(master),
-    }
-}
-
-/// Returns the text of the reply.
-fn follow(standalone: &Standalone, master: SocketAddr) -> &'static str {
-    if standalone.master() == Some(master) {
-        return "OK Already connected to specified master";
-    }
-    standalone.follow(master);
-    "OK"
 }
 
 /// REPLCONF option value [option value …]
@@ -159,4 +114,20 @@ pub fn sync(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     };
     wishes.has_asked = true;
     Ok(Next::Close)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::test_node::TestNode;
+
+    #[test]
+    fn replicaof_a_server_says_what_to_use_instead_and_changes_nothing() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        for command in ["REPLICAOF 127.0.0.1 1", "SLAVEOF 127.0.0.1 1"] {
+            let refusal = client.call(command);
+            assert!(refusal.contains("replica set") && refusal.contains("import --follow"), "{refusal}");
+        }
+        assert_eq!(["SET k v", "REPLICAOF no one"].map(|command| client.call(command)), ["OK"; 2]);
+    }
 }

@@ -212,19 +212,16 @@ fn timeout(word: &[u8]) -> CommandResult<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{Ipv4Addr, TcpListener};
-
     use holdfast_ids::SlotId;
-    use holdfast_replication::standalone::STREAM_PORT_OFFSET;
     use holdfast_storage::slots::Scratch;
 
     use crate::platform::within_ms;
     use crate::request::Outcome;
-    use crate::test_node::{TestNode, block_on, free_port};
+    use crate::test_node::{TestNode, block_on};
 
-    /// Sends a request that waits for a replica, then this one from another client. Returns how the wait has
-    /// ended.
-    fn ended_by(waiting: &str, other: &str) -> String {
+    /// Sends a request that waits for a replica, then this one from another client. Without one the node
+    /// becomes a replica. Returns how the wait has ended.
+    fn ended_by(waiting: &str, other: Option<&str>) -> String {
         let node = TestNode::standalone();
         let mut client = node.client();
         let Outcome::Later(later) = client.request(waiting) else { panic!("{waiting} waits") };
@@ -232,9 +229,14 @@ mod tests {
         let ended = block_on(async {
             let mut reply = later.reply;
             assert!(within_ms(50, &mut reply).await.is_none(), "there is no replica");
-            let other = other.replace("ID", &id);
-            let answer = std::thread::scope(|scope| scope.spawn(|| node.client().call(&other)).join());
-            assert!(!answer.expect("an answer").starts_with("ERR"));
+            match other.map(|other| other.replace("ID", &id)) {
+                Some(other) => {
+                    let answer =
+                        std::thread::scope(|scope| scope.spawn(|| node.client().call(&other)).join());
+                    assert!(!answer.expect("an answer").starts_with("ERR"));
+                }
+                None => node.become_replica(),
+            }
             within_ms(5000, reply).await
         });
         String::from_utf8(ended.expect("the wait ends").bytes).expect("text")
@@ -244,31 +246,25 @@ mod tests {
     fn a_wait_ends_by_client_unblock_and_when_the_node_becomes_a_replica() {
         let changed = "-UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)\r\n";
         for (command, counted) in [("WAIT 1 0", ":0\r\n"), ("WAITAOF 0 1 0", "*2\r\n")] {
-            assert!(ended_by(command, "CLIENT UNBLOCK ID").starts_with(counted), "{command}");
+            assert!(ended_by(command, Some("CLIENT UNBLOCK ID")).starts_with(counted), "{command}");
             assert_eq!(
-                ended_by(command, "CLIENT UNBLOCK ID ERROR"),
+                ended_by(command, Some("CLIENT UNBLOCK ID ERROR")),
                 "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"
             );
-            assert_eq!(ended_by(command, "REPLICAOF 127.0.0.1 1"), changed, "{command}");
+            assert_eq!(ended_by(command, None), changed, "{command}");
         }
     }
 
     #[test]
     fn wait_counts_a_replica_only_when_its_clients_see_the_write() {
-        let has_stream_port = |port: &u16| {
-            let stream_port = port.checked_add(STREAM_PORT_OFFSET);
-            stream_port.is_some_and(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
-        };
-        let port = std::iter::repeat_with(free_port).find(has_stream_port).expect("a free port");
-        let node = |port: u16| TestNode::open(&["--port", &port.to_string(), "--cluster-secret", "s"]);
-        let (master, replica) = (node(port), node(0));
+        let master = TestNode::cluster_with(&["--write-ack", "local"]);
         let set = |value: &str| {
             assert_eq!(master.client().call(&format!("SET key {value}")), "OK");
             let log = master.node.store.log();
             log.write_up_to(log.end().lsn).expect("the log can be written");
         };
         set("old");
-        assert_eq!(replica.client().call(&format!("REPLICAOF 127.0.0.1 {port}")), "OK");
+        let replica = master.add_replica();
         assert_eq!(master.client().call("WAIT 1 20000"), "1");
         // A client of the replica reads for long.
         let mut scratch = Scratch::default();

@@ -469,7 +469,9 @@ pub static DIRECTIVES: &[Directive] = &[
     count("replica-lag-max", "2000").fixed(),
     count("min-replicas-to-write", "0").alias("min-slaves-to-write"),
     count("min-replicas-max-lag", "10").alias("min-slaves-max-lag"),
-    row("replicaof", ValueKind::Words, "").alias("slaveof").fixed(),
+    row("replicaof", ValueKind::Words, "").alias("slaveof").unsupported(
+        "for copies and failover use a replica set (docs/replica-set.md); to follow a Redis or Valkey server, holdfast import --follow",
+    ),
     flag("replica-serve-stale-data", "yes")
         .alias("slave-serve-stale-data")
         .not_needed("a replica answers READONLY clients with what it has, committed or not; see cluster-allow-reads-when-down"),

@@ -153,7 +153,7 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "cluster-secret",
-        "holdfast's own; in a cluster it takes the place of masterauth. Without it the bus listens on this machine alone, and a node that is to be reached by other machines does not start. [Then](operations.md#the-secret) nodes join by the password of `default`. Without a cluster, `replicaof` needs it.",
+        "holdfast's own; in a cluster it takes the place of masterauth. Without it the bus listens on this machine alone, and a node that is to be reached by other machines does not start. [Then](operations.md#the-secret) nodes join by the password of `default`.",
     ),
     (
         "cluster-secret-previous",
@@ -198,7 +198,7 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "write-ack",
-        "holdfast's own. `in-sync`: two machines, or the disk of a master that is alone; without a cluster it is as `local`. When it is set to `local`, writes that wait then are still acknowledged as `in-sync`. A master's own counts for its shard, also when another member of the shard is to be promoted.",
+        "holdfast's own. `in-sync`: two machines, or the disk of a master that is alone; a shard without replicas waits for its own log only. A lone node has no replica, so CONFIG GET says `local` there. When it is set to `local`, writes that wait then are still acknowledged as `in-sync`. A master's own counts for its shard, also when another member of the shard is to be promoted.",
     ),
     (
         "shutdown-timeout",

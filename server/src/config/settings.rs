@@ -476,11 +476,9 @@ settings! {
     lfu_log_factor: i64 = "lfu-log-factor",
     /// With an `lfu` policy: minutes without a use after which a key counts as used less often; 0 for never.
     lfu_decay_time: i64 = "lfu-decay-time",
-    /// Without a cluster: host and port of the master to follow.
-    replicaof: Vec<String> = "replicaof",
     /// In a cluster without `cluster-secret` and `requirepass`: the password that lets a node join.
     masterauth: String = "masterauth",
-    /// Without a cluster: seconds of silence after which master and replica close their connection.
+    /// Seconds after which a Redis server that follows this node, and takes nothing, is disconnected.
     repl_timeout: u64 = "repl-timeout",
     /// Which servers can read what `redis-cli --rdb` gets, if fields of hashes expire. Otherwise all can.
     rdb_format: RdbFormat = "rdb-format",

@@ -240,13 +240,6 @@ impl SharedConfig {
         Ok(changed)
     }
 
-    /// Sets the value that CONFIG GET and REWRITE use for `replicaof`. `None`: that of the start.
-    pub fn set_replicaof(&self, text: Option<&str>) {
-        let index = find("replicaof").expect("a directive");
-        let text = text.unwrap_or_else(|| self.first.text(index));
-        self.values.lock().set("replicaof", text).expect("it takes any words");
-    }
-
     /// CONFIG REWRITE: puts the present values into the file, and the lines of `users` unless there is an
     /// `aclfile`. If the machine stops meanwhile, either the old or the new file is there.
     ///

@@ -1,7 +1,7 @@
 //! What a write needs of the other nodes: enough good replicas, and members that can read its records.
 
 use holdfast_ids::Lsn;
-use holdfast_replication::{Handle, ReplicaInfo};
+use holdfast_replication::ReplicaInfo;
 use holdfast_storage::log::LogHealth;
 
 use super::Node;
@@ -45,11 +45,10 @@ impl Node {
             LogHealth::Good => {}
             unwell => return Err(CommandError::misconf(&unwell)),
         }
-        let Some(cluster) = self.peers() else { return Ok(()) };
-        if cluster.is_replica() {
+        if self.is_replica() {
             return Err(CommandError::ReadOnly);
         }
-        match self.good_replicas(cluster, config) {
+        match self.good_replicas(config) {
             Some((good, wanted)) if good < wanted => Err(CommandError::NoReplicas),
             _ => Ok(()),
         }
@@ -57,19 +56,19 @@ impl Node {
 
     /// How many replicas are good, and how many must be (`min-replicas-to-write`). `None`: there is no such
     /// rule, as in Redis when either setting is 0. A good replica receives the log and was heard within
-    /// `min-replicas-max-lag`. In a cluster with `write-ack in-sync` it must also be in the in-sync set.
+    /// `min-replicas-max-lag`. With `write-ack in-sync` it must also be in the in-sync set.
     #[inline]
-    pub fn good_replicas(&self, peers: &Handle, config: &Config) -> Option<(usize, usize)> {
+    pub fn good_replicas(&self, config: &Config) -> Option<(usize, usize)> {
         let wanted = config.min_replicas_to_write;
         let is_rule = wanted > 0 && config.min_replicas_max_lag > 0;
-        is_rule.then(|| (self.count_good_replicas(peers, config), wanted))
+        is_rule.then(|| (self.count_good_replicas(config), wanted))
     }
 
     #[inline(never)]
-    fn count_good_replicas(&self, peers: &Handle, config: &Config) -> usize {
+    fn count_good_replicas(&self, config: &Config) -> usize {
+        let Some(peers) = &self.cluster else { return 0 };
         let lag_max_ms = config.min_replicas_max_lag * 1000;
-        let in_cluster = self.cluster.is_some() && config.write_ack == WriteAck::InSync;
-        let view = in_cluster.then(|| peers.view());
+        let view = (config.write_ack == WriteAck::InSync).then(|| peers.view());
         let counts = |node| view.as_ref().is_none_or(|view| view.node(node).is_some_and(|node| node.in_sync));
         peers
             .replicas()

@@ -1,7 +1,6 @@
-//! The checks before any lock: password and rights, subscriptions, redirection, MULTI, pauses.
+//! The checks before any lock: password and rights, subscriptions, MULTI, pauses.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use holdfast_cluster::view::Routes;
 use holdfast_ids::SlotId;
@@ -65,9 +64,6 @@ pub(super) fn admit(
     }
     if is_coming {
         return Err(Stop::TryAgain);
-    }
-    if session.info.follows_redirects.load(Relaxed) {
-        check_redirect(node, session, call)?;
     }
     if session.transaction.is_some() && !spec.has(Flag::NotQueued) {
         if spec.has(Flag::NoMulti) {
@@ -143,23 +139,6 @@ fn needs_coming_slot(node: &Node, routes: &Routes, session: &Session, call: &Cal
         .any(|slot| route::waits_for_handover(routes, slot, request) || slots.is_undecided(slot))
 }
 
-/// On a replica without a cluster: sends a client that has said CLIENT CAPA redirect to the master, for
-/// writes, and for reads unless it has said READONLY.
-#[inline(never)]
-fn check_redirect(node: &Node, session: &Session, call: &Call<'_>) -> CommandResult {
-    let standalone = node.standalone.as_ref().filter(|_| node.is_replica());
-    let Some(master) = standalone.and_then(|standalone| standalone.master()) else { return Ok(()) };
-    let needs_master = |call: &Call<'_>| {
-        call.spec.has(Flag::Write)
-            || call.spec.has(Flag::Readonly) && !session.readonly
-            || scripting::says_that_it_writes(node, call)
-    };
-    match runs_any(session, call, needs_master) {
-        true => Err(CommandError::Redirect { address: format!("{}:{}", master.ip(), master.port()) }),
-        false => Ok(()),
-    }
-}
-
 /// Whether a pause of writes holds the request back. It holds PUBLISH back, too, because that reaches other
 /// nodes as a write does.
 #[cold]
@@ -187,36 +166,12 @@ mod tests {
     use crate::test_node::TestNode;
 
     #[test]
-    fn a_replica_sends_a_client_to_its_master_if_the_client_can_follow() {
-        const REDIRECT: &str = "REDIRECT 127.0.0.1:1";
-        let test = TestNode::standalone();
-        let (mut client, mut other) = (test.client(), test.client());
-        let before = ["CLIENT CAPA redirect", "SET k v", "MULTI", "GET k"];
-        assert_eq!(before.map(|command| client.call(command)), ["OK", "OK", "OK", "QUEUED"]);
-        assert_eq!(other.call("REPLICAOF 127.0.0.1 1"), "OK");
-        assert_eq!(other.call("GET k"), "v");
-        for (command, expected) in [
-            ("EXEC", REDIRECT),
-            ("PING", "PONG"),
-            ("GET k", REDIRECT),
-            ("READONLY", "OK"),
-            ("GET k", "v"),
-            ("SET k w", REDIRECT),
-            ("EVAL #!lua\nreturn 0", REDIRECT),
-            ("RESET", "RESET"),
-            ("DBSIZE", REDIRECT),
-        ] {
-            assert_eq!(client.call(command), expected, "{command}");
-        }
-    }
-
-    #[test]
     fn a_replicas_transactions_have_no_script_that_says_that_it_writes() {
         let test = TestNode::standalone();
         let (mut before, mut after) = (test.client(), test.client());
         let (writes, reads) = ("EVAL #!lua\nreturn 0", "EVAL return 0");
         assert_eq!((before.call("MULTI"), before.call(writes)), ("OK".to_owned(), "QUEUED".to_owned()));
-        assert_eq!(test.client().call("REPLICAOF 127.0.0.1 1"), "OK");
+        test.become_replica();
         let refusal = before.call("EXEC");
         assert!(refusal.starts_with("EXECABORT Transaction discarded because of: READONLY"), "{refusal}");
         assert_eq!((after.call("MULTI"), after.call(reads)), ("OK".to_owned(), "QUEUED".to_owned()));

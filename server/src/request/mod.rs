@@ -218,14 +218,10 @@ fn refuse(
     let mut reply = ReplyWriter::new(&mut output.bytes, session.protocol);
     if row == Some(RowNumber::of(CommandId::Exec, CommandId::Exec.spec())) && !was_called {
         // An EXEC that cannot run ends the transaction all the same.
-        if let CommandError::Redirect { .. } = error {
-            reply.error(error);
-        } else {
-            let text = error.to_string();
-            let why = text.strip_prefix("ERR ").unwrap_or(&text);
-            let text = format!("EXECABORT Transaction discarded because of: {why}");
-            reply.error(&CommandError::Text(text.into()));
-        }
+        let text = error.to_string();
+        let why = text.strip_prefix("ERR ").unwrap_or(&text);
+        let text = format!("EXECABORT Transaction discarded because of: {why}");
+        reply.error(&CommandError::Text(text.into()));
         session.transaction = None;
         session.unwatch_all(node.store.slots());
     } else {

@@ -249,7 +249,7 @@ fn publish(node: &Node, session: &mut Session, output: &mut Output, events: Opti
 
 #[inline(never)]
 fn hand_over_messages(node: &Node, session: &mut Session, output: &mut Output, lsn: Lsn) {
-    // After REPLICAOF this may be another log, which ends earlier.
+    // After a change of roles this may be another log, which ends earlier.
     session.shown_lsn = session.shown_lsn.min(node.store.log().end().lsn.max(lsn));
     let shown_lsn = session.shown_lsn;
     session.info.unheard_messages.fetch_add(session.published.len(), Relaxed);

@@ -169,13 +169,7 @@ impl Watched {
 /// Why no client should be sent to a node that has started. systemd must not wait for this: its next command
 /// may be the one that cures it.
 fn why_of_no_use(node: &Node) -> Option<&'static str> {
-    match &node.cluster {
-        Some(cluster) => {
-            (cluster.view().figures.slots_assigned == 0).then_some("in no cluster that has slots")
-        }
-        None => (!node.peers()?.master_link()?.state.is_up())
-            .then_some("a replica that waits for its master's log"),
-    }
+    (node.cluster.as_ref()?.view().figures.slots_assigned == 0).then_some("in no cluster that has slots")
 }
 
 #[cfg(test)]

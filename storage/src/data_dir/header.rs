@@ -6,7 +6,7 @@
 //!  +10 u8 1: the node has been in a metadata group, so an empty metadata/ is a loss; 0: not yet, or not known
 //!  +11 u8 1: the node has begun a log, so an empty wal/ is a loss; 0: not yet, or not known
 //!  +12 u16 images/ has images of at least this many slots; 0: not known
-//!  +14 u8 1: the node has followed a master without a cluster; 0: not yet        +15 1 byte zero
+//!  +14 2 bytes zero
 //!  +16 20 bytes node id               +36 20 bytes shard id
 //!  +56 u64 incarnation                +64 16 bytes boot id of the machine when the log was last known to be complete;
 //!                                     all 0xff: the node stopped with everything on its disk
@@ -41,7 +41,6 @@ const VERSION: Range<usize> = MAGIC_AT.end..MAGIC_AT.end + 2;
 const IN_GROUP: usize = VERSION.end;
 const HAS_LOG: usize = IN_GROUP + 1;
 const IMAGED: Range<usize> = HAS_LOG + 1..HAS_LOG + 3;
-const HAS_FOLLOWED: usize = IMAGED.end;
 const NODE: Range<usize> = IMAGED.end + 2..IMAGED.end + 22;
 const SHARD: Range<usize> = NODE.end..NODE.end + 20;
 const INCARNATION: Range<usize> = SHARD.end..SHARD.end + 8;
@@ -91,8 +90,6 @@ pub struct Identity {
     pub in_group: bool,
     /// The node has begun a log. If `wal/` is empty nevertheless, the log is lost.
     pub has_log: bool,
-    /// The node has followed a master without a cluster. So the epoch of its log may be another node's.
-    pub has_followed: bool,
     /// The images that there are at least.
     pub images: ImageTally,
 }
@@ -201,13 +198,9 @@ pub enum DataDirError {
     },
     /// The directory is new to holdfast and holds data of Redis.
     #[error(
-        "{found} is data of Redis, which holdfast does not read; refusing to begin empty beside it. Give this node another `dir`. To bring \
-         the keys over: start redis-server with {path} on another port, then `holdfast import --from 127.0.0.1:THAT_PORT --to` any node of the \
-         cluster"
+        "{found} is data of Redis, which holdfast does not read at a start; refusing to begin empty beside it. Give this node another `dir`"
     )]
     OfRedis {
-        /// The directory.
-        path: PathBuf,
         /// The file or directory of Redis that was found.
         found: PathBuf,
     },
@@ -252,7 +245,6 @@ fn encode_header(identity: &Identity) -> [u8; HEADER_SIZE] {
     bytes[VERSION].copy_from_slice(&DATA_DIR_FORMAT_VERSION.to_le_bytes());
     bytes[IN_GROUP] = u8::from(identity.in_group);
     bytes[HAS_LOG] = u8::from(identity.has_log);
-    bytes[HAS_FOLLOWED] = u8::from(identity.has_followed);
     bytes[IMAGED].copy_from_slice(&identity.images.slots.to_le_bytes());
     bytes[FILE_SUM].copy_from_slice(&identity.images.file_sum.to_le_bytes());
     bytes[NODE].copy_from_slice(&identity.node.0);
@@ -310,7 +302,6 @@ fn decode_header(path: &Path, bytes: &[u8]) -> Result<Identity, DataDirError> {
         })),
         in_group: bytes[IN_GROUP] != 0,
         has_log: bytes[HAS_LOG] != 0,
-        has_followed: bytes[HAS_FOLLOWED] != 0,
         images: ImageTally {
             slots: u16::from_le_bytes(field(bytes, IMAGED)),
             file_sum: u64::from_le_bytes(field(bytes, FILE_SUM)),
@@ -369,7 +360,6 @@ mod tests {
             earlier: EarlierStarts::only(Incarnation(2)),
             in_group: false,
             has_log: false,
-            has_followed: false,
             images: ImageTally::default(),
         };
         let mut golden = b"HFNODE\0\0\x01\0\0\0\0\0\0\0".to_vec();

@@ -76,7 +76,8 @@ fn a_name_server_that_does_not_answer_delays_no_other_client() {
     let mut node = Node::of_program(&program, &directory.path().join("data"), &["--io-threads", "1"]);
     node.start();
     let (mut asks, mut honest) = (node.client(), node.client());
-    asks.send(&["REPLICAOF", "master.example", "7000"]).expect("sent");
+    assert!(asks.call(&["SET", "key", "value"]).is_ok());
+    asks.send(&["MIGRATE", "target.example", "7000", "key", "0", "60000"]).expect("sent");
     std::thread::sleep(Duration::from_millis(50));
     assert!(honest.call(&["PING"]).is_pong());
     asks.set_patience(Duration::from_millis(1));

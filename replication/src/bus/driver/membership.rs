@@ -51,7 +51,11 @@ impl Driver {
 
     /// Founds a cluster of which this node is the only member.
     pub(super) async fn found_own_cluster(&mut self) -> Input {
-        if let Err(error) = found_cluster(&self.group, &self.me, &self.store, self.cluster.myself()).await {
+        let founded = async {
+            found_cluster(&self.group, &self.me, &self.store, self.cluster.myself(), ClusterId(random()?))
+                .await
+        };
+        if let Err(error) = founded.await {
             return not_founded(&error);
         }
         let registry = self.group_state.borrow().registry.clone();
@@ -75,8 +79,8 @@ pub(super) async fn found_cluster(
     me: &SharedIdentity,
     store: &Store,
     myself: &OwnRecord,
+    cluster: ClusterId,
 ) -> Result<(), StartError> {
-    let cluster = ClusterId(random()?);
     let identity = me.identity();
     let record = NodeRecord {
         id: identity.node,

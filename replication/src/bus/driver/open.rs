@@ -5,10 +5,11 @@ use std::sync::Arc;
 use holdfast_cluster::StartClaim;
 use holdfast_cluster::cluster::Cluster;
 use holdfast_cluster::interface::{Input, OwnRecord};
-use holdfast_ids::Incarnation;
+use holdfast_ids::{ClusterId, Incarnation};
 use holdfast_storage::store::Store;
 use tokio::sync::{Notify, mpsc, watch};
 
+use super::grow;
 use super::member_key::{kept_key, make_key};
 use super::membership::{found_cluster, random};
 use super::{Driver, as_the_core_sees};
@@ -43,8 +44,8 @@ impl Driver {
         callbacks: ServerCallbacks,
     ) -> Result<(Self, Handle), StartError> {
         let ServerCallbacks { hold_writes, deliver, accept_server, follow_users } = callbacks;
-        if store.log().epoch() >= standalone::FIRST_STANDALONE_EPOCH {
-            return Err(StartError::StandaloneDirectory);
+        if store.log().epoch() >= standalone::FIRST_DETACHED_EPOCH {
+            return Err(StartError::DetachedDirectory);
         }
         if config.announced.address.is_witness() && store.slots().key_count() > 0 {
             return Err(StartError::WitnessWithData);
@@ -126,8 +127,7 @@ impl Driver {
         let (result_sender, task_results) = mpsc::unbounded_channel();
         let cluster_part =
             ClusterPart { replicas: stream.replicas.clone(), pubsub, me: me.clone(), book: book.clone() };
-        let handle =
-            Handle::new(status.clone(), request_sender, stream.byte_source.clone(), Some(cluster_part));
+        let handle = Handle::new(status.clone(), request_sender, stream.byte_source.clone(), cluster_part);
         let mut driver = Self {
             config,
             secrets: me.identity().secrets,
@@ -181,12 +181,17 @@ async fn open_group(
     let group = MetadataGroup::open(&path, directory.boot(), me.identity(), book.clone(), timeout_ms).await?;
     match group.cluster() {
         Some(cluster) if directory.identity().in_group => secrets.set_membership(Membership { cluster, key }),
+        // Also if the first start ended halfway: the node has served nothing since. A header that was put back
+        // from the time before does not replace a group with other members.
+        _ if grow::is_of_lone_node(store, myself) && group.watch().borrow().registry.nodes.len() <= 1 => {
+            grow::found_with_data(&group, me, store, myself).await?;
+        }
         // The first start ended just after the founding.
         Some(cluster) => make_key(me, store, cluster)?,
         None if directory.identity().in_group && !group.is_half_founded().await => {
             return Err(StartError::MetadataLost { path });
         }
-        None => found_cluster(&group, me, store, myself).await?,
+        None => found_cluster(&group, me, store, myself, ClusterId(random()?)).await?,
     }
     directory.set_in_group()?;
     Ok(group)

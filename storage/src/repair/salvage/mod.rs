@@ -56,7 +56,7 @@ use replay::SalvageReplay;
 
 /// The new log begins this many epochs after the newest known one, because each start of a node without a
 /// cluster may have begun an epoch.
-const EPOCHS_LEFT_OUT: u64 = 1 << 10;
+const EPOCHS_LEFT_OUT: u64 = 1 << 16;
 
 /// Why the sound part of the data cannot be recovered.
 #[derive(Debug, thiserror::Error)]
@@ -253,7 +253,7 @@ impl Salvage {
         let (wal, identity) = (directory.wal(), directory.identity());
         // Without a cluster the node begins epochs by itself. The next one has to be above those that the
         // lost records may have had, or fencing tokens would be repeated.
-        let above = Epoch(((epoch.0 >> 32) + EPOCHS_LEFT_OUT) << 32);
+        let above = Epoch(epoch.0 + EPOCHS_LEFT_OUT);
         let history = if identity.in_group { Vec::new() } else { vec![(above, Lsn(beginning.0 - 1))] };
         let header = SegmentHeader { shard: identity.shard, first_lsn: *beginning, history };
         let kept = start_over(&wal, &header, directory.boot(), &directory.set_aside_dir())

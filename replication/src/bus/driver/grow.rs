@@ -1,0 +1,52 @@
+//! A lone node's first start as a member. It founds a cluster that continues its log. In a replica set it also
+//! takes all slots, so that its clients are served at once. A node that has never taken a write does not: it
+//! may be one of several that `holdfast cluster create` is about to form.
+
+use holdfast_cluster::change::Change;
+use holdfast_cluster::interface::OwnRecord;
+use holdfast_ids::{ClusterId, Epoch, SlotId, SlotRange, SlotSequence};
+use holdfast_storage::store::Store;
+
+use super::membership::{found_cluster, random};
+use crate::bus::config::StartError;
+use crate::links::SharedIdentity;
+use crate::metadata_group::MetadataGroup;
+
+/// Whether the directory has never been a member's, and has something that a new cluster must continue.
+pub(super) fn is_of_lone_node(store: &Store, myself: &OwnRecord) -> bool {
+    !store.directory().identity().in_group
+        && (store.log().epoch() > Epoch::ZERO || takes_slots(store, myself))
+}
+
+/// Keys that were written count even if they are gone: a queue may be empty at the moment of the restart.
+fn takes_slots(store: &Store, myself: &OwnRecord) -> bool {
+    let is_written =
+        |id| store.slots().with(id, |slot| slot.sequence() > SlotSequence(0) || slot.holds_keys());
+    myself.address.replica_set.as_ref().is_some_and(|member| !member.is_witness)
+        && SlotId::all().any(is_written)
+}
+
+/// Founds the cluster. It may be repeated until the directory is noted as a member's.
+pub(super) async fn found_with_data(
+    group: &MetadataGroup,
+    me: &SharedIdentity,
+    store: &Store,
+    myself: &OwnRecord,
+) -> Result<(), StartError> {
+    let (node, takes_slots) = (store.node_id(), takes_slots(store, myself));
+    // The archive of a lone node has its shard's id in place of a cluster's. With that id it goes on.
+    let cluster = ClusterId(if takes_slots { store.shard_id().0 } else { random()? });
+    found_cluster(group, me, store, myself, cluster).await?;
+    // A new epoch, because a power cut may have taken records of the last one that a client has seen.
+    let epoch = store.log().epoch().next();
+    group.propose(Change::SetConfigEpoch { node, epoch }).await.map_err(StartError::NotGrown)?;
+    if takes_slots {
+        let slots = SlotRange::fold(SlotId::all());
+        group.propose(Change::AssignSlots { node, slots }).await.map_err(StartError::NotGrown)?;
+        tracing::info!(
+            keys = store.slots().key_count(),
+            "this lone node is the master of a replica set now, and has its only copy: add two members with `holdfast cluster create`"
+        );
+    }
+    Ok(())
+}
