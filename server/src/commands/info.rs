@@ -17,6 +17,7 @@ use crate::pause::PauseMode;
 use crate::platform;
 use crate::pubsub::SubscriptionKind;
 use crate::scripts::LuaMemory;
+use crate::service_state::Way;
 use crate::stats::{DurationBucket, Rate};
 
 /// A survey of all slots. One INFO makes at most one, and none if its sections have nothing to look for.
@@ -494,7 +495,18 @@ fn errorstats(node: &Node, text: &mut String) {
 fn cluster(node: &Node, text: &mut String) {
     fields!(text, "cluster_enabled": u8::from(node.is_sharded()));
     if node.replica_set().is_some() {
-        fields!(text, "replica_set": node.config.snapshot().replica_set);
+        let clients = node.clients.all();
+        fields!(
+            text,
+            "replica_set": node.config.snapshot().replica_set,
+            "service_port_state": match node.service.course.borrow().way {
+                _ if node.config.snapshot().service_port == 0 => "off",
+                Way::Closed(_) => "closed",
+                Way::Waiting => "waiting",
+                Way::To(..) => "open",
+            },
+            "forwarded_clients": clients.iter().filter(|client| client.is_forwarded.load(std::sync::atomic::Ordering::Relaxed)).count(),
+        );
     }
 }
 

@@ -17,6 +17,14 @@ pub fn role(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             reply.bulk(link.state.name().as_bytes());
             reply.integer(node.store.log().positions().written_lsn().0 as i64);
         }
+        None if node.is_member_out_of_service() && !context.session.info.is_of_service_port => {
+            reply.array(5);
+            reply.bulk(b"slave");
+            reply.bulk(b"?");
+            reply.integer(0);
+            reply.bulk(b"connect");
+            reply.integer(-1);
+        }
         None => {
             let replicas = node.peers().map(|peers| peers.replicas()).unwrap_or_default();
             reply.array(3);

@@ -16,7 +16,6 @@ use tokio::task::JoinSet;
 
 use super::client::ELECTION_MS_MAX;
 use super::succession;
-use crate::clients::ClientInfo;
 use crate::node::Node;
 use crate::platform::sabotage::{self, Switch};
 use crate::service_state::{Course, Way};
@@ -126,31 +125,42 @@ impl Watch {
 }
 
 fn change_way(node: &Arc<Node>, before: Way, way: Way, shard: &ShardRoute) {
-    let Way::To(master, epoch) = way else {
-        if let Way::Closed(why) = way {
+    let (arrivals, epoch) = (&node.service.arrivals, shard.epoch);
+    match (before, way) {
+        (Way::Closed(_), Way::Closed(_)) => return,
+        // Sessions of a newer epoch stay: another member may know of it already.
+        (_, Way::Closed(why)) => {
             tracing::warn!(why, "service-port is closed");
+            return disconnect(node, |of| of <= epoch);
         }
-        // Another member may know of a newer epoch already, and have brought sessions here for it.
-        let ends = |client: &&Arc<ClientInfo>| client.stay.epoch().is_some_and(|of| of <= shard.epoch);
-        return node.clients.all().iter().filter(ends).for_each(|client| client.kill());
-    };
-    let arrivals = &node.service.arrivals;
-    match before {
-        _ if master != node.store.node_id() => arrivals.follow(epoch),
-        Way::To(predecessor, _) if predecessor != master && !sabotage::is_on(Switch::ArrivalsNotAwaited) => {
+        (_, Way::Waiting) if shard.electing => return disconnect(node, |of| of <= epoch),
+        // A successor that has just started again may still count as silent. Sessions wait for it.
+        (_, Way::Waiting) => disconnect(node, |of| of == epoch),
+        _ if shard.master != node.store.node_id() => arrivals.follow(epoch),
+        (Way::To(predecessor, _), _)
+            if predecessor != shard.master && !sabotage::is_on(Switch::ArrivalsNotAwaited) =>
+        {
             platform::spawn(open_after_arrivals(node.clone(), epoch));
         }
         _ => arrivals.open(epoch),
     }
-    if matches!(before, Way::To(..)) {
+    if matches!(before, Way::To(_, earlier) if earlier < epoch) {
         recall_own(node, |of| of < epoch);
         let node = node.clone();
         platform::spawn(async move {
             platform::sleep_ms(MOVE_MS_MAX).await;
-            let is_late = |client: &&Arc<ClientInfo>| client.stay.epoch().is_some_and(|of| of < epoch);
-            node.clients.all().iter().filter(is_late).for_each(|client| client.kill());
+            disconnect(&node, |of| of < epoch);
         });
     }
+}
+
+/// Disconnects the clients whose sessions are with the master of such an epoch.
+fn disconnect(node: &Node, is_over: impl Fn(Epoch) -> bool) {
+    let clients = node.clients.all();
+    clients
+        .iter()
+        .filter(|client| client.stay.epoch().is_some_and(&is_over))
+        .for_each(|client| client.kill());
 }
 
 /// Recalls the sessions of the clients whose sockets this member has.

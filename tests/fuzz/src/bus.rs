@@ -10,6 +10,7 @@ use holdfast_replication::wire::metadata::{Answer, LoggedChange, PackedRegistry,
 use holdfast_replication::wire::{
     body, gossip as gossip_format, hello as hello_format, slot_transfer as transfer_format, tls,
 };
+use holdfast_server::forwarding::messages as forwarding;
 use tokio::io::AsyncWriteExt;
 use tokio_util::codec::{Decoder, Encoder};
 
@@ -18,7 +19,7 @@ use crate::checksums::next_part;
 /// Frames of any kind, read in one piece and byte by byte.
 pub fn frame(input: &[u8]) {
     let Some((&kind, input)) = input.split_first() else { return };
-    let Some(kind) = FrameKind::of_number(kind % 8) else { return };
+    let Some(kind) = FrameKind::of_number(kind % 10) else { return };
     let read = |pieces: usize| {
         let (mut codec, mut source, mut bodies) = (FrameCodec::new(kind), BytesMut::new(), Vec::new());
         for piece in input.chunks(pieces.max(1)) {
@@ -115,4 +116,16 @@ pub fn slot_transfer(input: &[u8]) {
     let Ok(message) = transfer_format::Message::decode(input) else { return };
     let bytes = message.encode().expect("what was read can be written");
     assert_eq!(transfer_format::Message::decode(&bytes).expect("what was written can be read"), message);
+}
+
+/// A frame of a link that forwards clients.
+pub fn clients(mut input: &[u8]) {
+    while let Some(message) = forwarding::Message::read(&mut input) {
+        let mut written = Vec::new();
+        message.write(&mut written);
+        assert_eq!(forwarding::Message::read(&mut &written[..]), Some(message));
+        drop(body::decode::<forwarding::Opening>(message.body));
+        drop(body::decode::<forwarding::Carried>(message.body));
+        drop(body::decode::<forwarding::Handover>(message.body));
+    }
 }

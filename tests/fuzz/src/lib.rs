@@ -27,7 +27,7 @@ pub mod mutate;
 pub type Target = fn(&[u8]);
 
 /// All targets; the corpus of each is in `corpus/<name>.hex`.
-pub const TARGETS: [(&str, Target); 22] = [
+pub const TARGETS: [(&str, Target); 23] = [
     ("value", disk::value),
     ("mutations", disk::mutations),
     ("log-record", disk::log_record),
@@ -44,6 +44,7 @@ pub const TARGETS: [(&str, Target); 22] = [
     ("bus-metadata", bus::metadata),
     ("bus-log-stream", bus::log_stream),
     ("bus-slot-transfer", bus::slot_transfer),
+    ("bus-clients", bus::clients),
     ("resp-requests", clients::requests),
     ("resp-replies", clients::replies),
     ("redis-conf", clients::redis_conf),

@@ -163,6 +163,15 @@ pub fn inputs(target: &str) -> Vec<Vec<u8>> {
             let messages = [Message::Image { epoch: 1, bytes: image() }, Message::CopyEnds { epoch: 1 }];
             messages.iter().map(|message| message.encode().expect("a message can be written")).collect()
         }
+        "bus-clients" => {
+            use holdfast_server::forwarding::messages::{Carried, Kind, Message, Start};
+            let carried = Carried { start: Start::Moved(Box::default()), unread: b"PING\r\n".to_vec() };
+            let carried = holdfast_replication::wire::body::encode(&carried).expect("it can be written");
+            let mut frame = Vec::new();
+            Message { kind: Kind::Data, channel: 1, body: b"+OK\r\n" }.write(&mut frame);
+            Message { kind: Kind::Return, channel: 1, body: &carried }.write(&mut frame);
+            vec![frame]
+        }
         "bus-slot-transfer" => {
             use holdfast_replication::wire::slot_transfer::{Message, Record};
             let record = Record { slot: 7, sequence: 1, body: bodies().remove(0).into() };
