@@ -26,7 +26,7 @@ use crate::{platform, route};
 const SUSPECTED_MS_MAX: u64 = 2000;
 /// A recalled session that has not left after this time is closed: its client takes no replies.
 const MOVE_MS_MAX: u64 = 10_000;
-/// A new master waits this long for its predecessor's scripts and subscribers.
+/// A new master waits this long for its predecessor's scripts and subscribers, and for `min-replicas-to-write`.
 const ARRIVAL_MS_MAX: u64 = 1000;
 /// A member that stops waits this long for its clients to get their last replies.
 const STOP_MS_MAX: u64 = 5000;
@@ -175,15 +175,19 @@ async fn open_after_arrivals(node: Arc<Node>, epoch: Epoch) {
         loop {
             let changed = arrivals.changed();
             if arrivals.are_complete() {
-                return;
+                break;
             }
             changed.await;
+        }
+        // Otherwise the first writes would get NOREPLICAS.
+        while node.good_replicas(&node.config.snapshot()).is_some_and(|(good, wanted)| good < wanted) {
+            platform::sleep_ms(1).await;
         }
     };
     if platform::within_ms(ARRIVAL_MS_MAX, complete).await.is_none() {
         tracing::info!(
             waited_ms = ARRIVAL_MS_MAX,
-            "not all subscribers and scripts have come from the last master"
+            "this master begins although subscribers, scripts or replicas have not all arrived"
         );
     }
     arrivals.open(epoch);

@@ -116,7 +116,7 @@ fn sessions_move_with_all_that_they_have() {
 
 #[test]
 fn busy_clients_get_no_error_miss_no_message_and_run_nothing_twice() {
-    let set = ReplicaSet::formed(SUITE, "busy", &[]);
+    let set = ReplicaSet::formed(SUITE, "busy", &["--min-replicas-to-write", "1"]);
     let (is_over, mut subscribers) =
         (AtomicBool::new(false), [0, 1, 2].map(|member| set.service_client(member)));
     subscribers.iter_mut().for_each(|client| dialogue(client, &[("SUBSCRIBE c0 c1 c2", "subscribe")]));
