@@ -254,8 +254,8 @@ fn close_idle_clients(node: &Node) {
     let now_ms = platform::wall_clock_ms();
     for client in node.clients.all() {
         let idle_ms = now_ms.saturating_sub(client.last_command_at_ms.load(Relaxed));
-        // A client that waits for an answer, or is subscribed, is not idle. Of a forwarded one only the master
-        // knows that.
+        // A client that waits for an answer, or is subscribed, is not idle. Of a forwarded one only the
+        // master knows that.
         let is_spared = client.is_waiting.load(Relaxed) || client.is_forwarded.load(Relaxed);
         if idle_ms > timeout_ms && !is_spared && !client.is_subscriber() {
             client.kill();

@@ -26,7 +26,8 @@ use crate::{platform, route};
 const SUSPECTED_MS_MAX: u64 = 2000;
 /// A recalled session that has not left after this time is closed: its client takes no replies.
 const MOVE_MS_MAX: u64 = 10_000;
-/// A new master waits this long for its predecessor's scripts and subscribers, and for `min-replicas-to-write`.
+/// A new master waits this long for its predecessor's scripts and subscribers, and for
+/// `min-replicas-to-write`.
 const ARRIVAL_MS_MAX: u64 = 1000;
 /// A member that stops waits this long for its clients to get their last replies.
 const STOP_MS_MAX: u64 = 5000;
