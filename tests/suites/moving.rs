@@ -12,3 +12,5 @@ mod live;
 mod out;
 #[path = "moving/page.rs"]
 mod page;
+#[path = "moving/sentinels.rs"]
+mod sentinels;

@@ -41,6 +41,8 @@ mod lane;
 mod live;
 /// Compares source and target.
 mod compare;
+/// The Sentinels of a source, at the switch.
+mod sentinels;
 /// FORMAT: keeps clients from writing to the source.
 mod fence;
 /// The switch.
@@ -76,7 +78,7 @@ pub struct ImportArguments {
     /// sentinel://[USER@]HOST:PORT,…/NAME, HOST:PORT; or dump.rdb or appendonlydir, once for each shard
     #[arg(long, value_name = "SOURCE", num_args = 1.., required_unless_present_any = ["switch", "cancel"])]
     from: Vec<String>,
-    /// The target: any node of a cluster, or a lone node
+    /// The target: any member of a replica set or of a cluster, or a lone node
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
     to: String,
     /// Copy the source's users, too
@@ -106,7 +108,7 @@ pub struct ImportArguments {
     /// A switch that would hold writes back for longer is undone; default: 1s
     #[arg(long, value_name = "TIME", value_parser = parse_pause, help_heading = LIVE)]
     max_pause: Option<Duration>,
-    /// After the switch from one server to one node, make that server a replica of the node
+    /// After the switch from one server to a lone node or a replica set, make that server a replica of the target
     #[arg(long, help_heading = LIVE)]
     keep_source: bool,
     /// Where what the source sends waits for the target; default: the directory for temporary files

@@ -59,7 +59,17 @@ impl Reader {
 }
 
 fn commands() -> impl Iterator<Item = &'static str> {
-    PAGE.split("```sh\n").skip(1).flat_map(|block| block.split("```").next().unwrap().lines())
+    let (before, after) = PAGE.split_once(recipe()).unwrap();
+    commands_in(before).chain(commands_in(after))
+}
+
+/// The section that `sentinels.rs` follows.
+pub fn recipe() -> &'static str {
+    PAGE.split("\n## ").find(|section| section.starts_with("Sidekiq with")).unwrap()
+}
+
+pub fn commands_in(text: &str) -> impl Iterator<Item = &str> {
+    text.split("```sh\n").skip(1).flat_map(|block| block.split("```").next().unwrap().lines())
 }
 
 #[test]

@@ -6,8 +6,11 @@
 //! note = (address " " min-replicas-to-write " " min-replicas-max-lag ";")…
 //! ```
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use anyhow::{Context as _, Result, ensure};
 
+use super::sentinels::Sentinels;
 use super::servers::{Layout, Servers};
 use crate::nodes::{NodeClient, address_text};
 
@@ -17,9 +20,12 @@ const SETTINGS: [&str; 2] = ["min-replicas-to-write", "min-replicas-max-lag"];
 const RAISED: [&str; 2] = ["100000", "10"];
 
 /// The servers that are to be fenced.
+#[derive(Default)]
 pub(super) struct Fence {
     pub masters: Vec<NodeClient>,
     pub replicas: Vec<NodeClient>,
+    /// Those that could promote one of them.
+    pub sentinels: Sentinels,
     /// See the head of this file.
     pub note: String,
     /// Where it may not hold.
@@ -29,15 +35,22 @@ pub(super) struct Fence {
 impl Fence {
     /// Finds the servers and reads their settings. Nothing is changed.
     pub fn plan(source: &Servers, layout: &Layout) -> Result<Self> {
-        let mut fence =
-            Self { masters: Vec::new(), replicas: Vec::new(), note: String::new(), warnings: Vec::new() };
+        let mut fence = Self { sentinels: Sentinels::find(source), ..Self::default() };
         for address in &layout.masters {
+            fence.sentinels.check(address)?;
             let mut master = source.connect(address)?;
-            for replica in
-                master.fields(&["INFO", "replication"])?.values().filter_map(|line| replica_in(line))
-            {
-                match source.connect(&replica) {
-                    Ok(replica) => fence.replicas.push(replica),
+            let info = master.fields(&["INFO", "replication"])?;
+            let connected: BTreeSet<String> = info.values().filter_map(|line| replica_in(line)).collect();
+            for replica in connected.union(&fence.sentinels.replicas) {
+                match source.connect(replica) {
+                    Ok(mut client) => {
+                        match connected.contains(replica) || is_related(&mut client, address, &info)? {
+                            true => fence.replicas.push(client),
+                            false => fence.warnings.push(format!(
+                                "{replica} is not fenced: the Sentinels list it as a replica, but it has nothing to do with the master"
+                            )),
+                        }
+                    }
                     // It runs, so it may be promoted.
                     Err(error) if !error.to_string().contains("does not answer") => {
                         return Err(error.context(
@@ -83,6 +96,19 @@ impl Fence {
     }
 }
 
+/// Whether a server follows this master or shares its history. Sentinels never forget a replica, so its
+/// address may be a stranger's by now.
+fn is_related(server: &mut NodeClient, master: &str, of_master: &BTreeMap<String, String>) -> Result<bool> {
+    let info = server.fields(&["INFO", "replication"])?;
+    let ids = |info: &BTreeMap<String, String>| -> BTreeSet<String> {
+        let ids = ["master_replid", "master_replid2"].into_iter().filter_map(|name| info.get(name).cloned());
+        ids.filter(|id| id.bytes().any(|digit| digit != b'0')).collect()
+    };
+    let followed = info.get("master_host").zip(info.get("master_port").and_then(|port| port.parse().ok()));
+    Ok(followed.is_some_and(|(host, port)| address_text(host, port) == master)
+        || !ids(&info).is_disjoint(&ids(of_master)))
+}
+
 /// The address in a line of INFO replication about a replica. The import's own connection has no port.
 fn replica_in(line: &str) -> Option<String> {
     let (host, rest) = line.strip_prefix("ip=")?.split_once(",port=")?;
@@ -98,7 +124,8 @@ fn set(node: &mut NodeClient, values: [&str; 2]) -> Result<bool> {
     Ok(node.call::<()>(&["CONFIG", "REWRITE"]).is_ok())
 }
 
-fn servers_in(note: &str) -> impl Iterator<Item = (&str, [&str; 2])> {
+/// The servers of a note, and their settings before the fence. The masters come first.
+pub(super) fn servers_in(note: &str) -> impl Iterator<Item = (&str, [&str; 2])> {
     note.split(';').filter_map(|server| match server.split(' ').collect::<Vec<_>>()[..] {
         [address, replicas, lag] => Some((address, [replicas, lag])),
         _ => None,

@@ -15,6 +15,7 @@ use super::extras::{copy_users, libraries};
 use super::fence::{self, Fence};
 use super::live::{Live, moves_slots};
 use super::replay::Tally;
+use super::sentinels::Sentinels;
 use super::servers::{Layout, Servers, keyspace};
 use super::switch::{FINISHED, Outcome, Switch, Terms, leave_source, run_hook};
 use super::target::{StartOver, State, Target};
@@ -88,6 +89,11 @@ impl Follow {
             "{about}; target: {masters}, {}",
             if states.iter().all(State::is_new) { "empty" } else { "filled in part" }
         ));
+        if let Some((name, _)) = self.source.sentinels() {
+            print_line(format!(
+                "at the switch the Sentinels forget {name}: for a way back, keep a copy of their configuration files"
+            ));
+        }
         // Said now, so that it does not come as a surprise at the switch.
         match Fence::plan(&self.source, &layout) {
             Ok(fence) => fence.warnings.iter().for_each(|warning| print_line(format!("warning: {warning}"))),
@@ -145,7 +151,7 @@ impl Follow {
         ensure!(
             !self.terms.keeps_source
                 || is_alone(layout) && is_alone(&self.target.layout) && !self.source.has_sentinels(),
-            "--keep-source is for one server without Sentinels, and a target without a cluster"
+            "--keep-source is for one server without Sentinels, and a target that is a lone node or a replica set"
         );
         let mut databases = BTreeSet::new();
         for address in &layout.masters {
@@ -158,7 +164,7 @@ impl Follow {
         if let Some((highest, _)) = databases.last() {
             let mut master = self.target.servers.connect(&self.target.layout.masters[0])?;
             master.call::<()>(&["SELECT", &highest.to_string()]).with_context(|| {
-                format!("the source uses database {highest}. Raise `cluster-databases` at the target's nodes, or `databases` at a lone one")
+                format!("the source uses database {highest}. Raise `cluster-databases` at the target's nodes, or `databases` in a replica set and at a lone node")
             })?;
         }
         let mut first = self.source.connect(&layout.masters[0])?;
@@ -226,12 +232,16 @@ impl Follow {
             let note = state.at(fence::LANE);
             let masters = if self.terms.keeps_source {
                 vec![self.source.first()?]
+            } else if self.source.has_sentinels() {
+                // They may have forgotten the master already.
+                fence::servers_in(note).take(1).map(|(address, _)| address.to_owned()).collect()
             } else {
                 self.source.layout()?.masters
             };
             let mut masters =
                 masters.iter().map(|address| self.source.connect(address)).collect::<Result<Vec<_>>>()?;
-            print_line(leave_source(&self.terms, &self.source, target, &mut masters, note)?);
+            let sentinels = Sentinels::find(&self.source);
+            print_line(leave_source(&self.terms, &self.source, target, &mut masters, sentinels, note)?);
             first.note(state.get("run"), FINISHED, "", FINISHED)?;
         }
         Ok(true)

@@ -13,7 +13,7 @@ use crate::nodes::{NodeClient, address_text, parse_address};
 /// For so long one server is waited for while others could say the same.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A lone server, the master that Sentinels know by a name, or a cluster.
+/// A lone server, the master that Sentinels know by a name, a replica set, or a cluster.
 pub(super) struct Servers {
     /// As the operator has named them, without user and password.
     pub name: String,
@@ -32,6 +32,7 @@ pub(super) struct Layout {
     pub masters: Vec<String>,
     /// For each slot, the index of its master.
     pub owners: Vec<u16>,
+    /// The keys of a command must share a slot. That is not so in a replica set.
     pub is_cluster: bool,
 }
 
@@ -98,6 +99,18 @@ impl Servers {
         self.sentinels.is_some()
     }
 
+    /// The master's name and the addresses of the Sentinels that were named, if Sentinels choose the master.
+    pub fn sentinels(&self) -> Option<(String, Vec<String>)> {
+        Some((self.sentinels.as_ref()?.0.clone(), self.known.lock().clone()))
+    }
+
+    /// A connection to one of the Sentinels.
+    pub fn connect_to_sentinel(&self, address: &str) -> Result<NodeClient> {
+        let ((host, port), (_, login)) =
+            (parse_address(address)?, self.sentinels.as_ref().context("there are no Sentinels")?);
+        NodeClient::connect_within(LOOK_TIMEOUT, &host, port, login)
+    }
+
     /// The server that was named, or the master that the Sentinels name.
     pub fn first(&self) -> Result<String> {
         match self.has_sentinels() {
@@ -140,8 +153,8 @@ impl Servers {
                 Vec::new(),
             ))
         };
-        if let Some((name, login)) = &self.sentinels {
-            let mut sentinel = NodeClient::connect_within(LOOK_TIMEOUT, &host, port, login)?;
+        if let Some((name, _)) = &self.sentinels {
+            let mut sentinel = self.connect_to_sentinel(address)?;
             let master: Option<(String, u16)> = sentinel
                 .call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", name])
                 .context("a Sentinel's password is given in HOLDFAST_SENTINEL_PASSWORD")?;
@@ -171,7 +184,8 @@ impl Servers {
         }
         ensure!(!owners.contains(&u16::MAX), "not all slots have a master, says {address}");
         let masters = masters.iter().map(|(_, master)| master.address()).collect();
-        Ok((Layout { masters, owners, is_cluster: true }, nodes.iter().map(|node| node.address()).collect()))
+        let is_cluster = node.replica_set()?.is_none();
+        Ok((Layout { masters, owners, is_cluster }, nodes.iter().map(|node| node.address()).collect()))
     }
 }
 

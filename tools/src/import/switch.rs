@@ -6,7 +6,7 @@
 //! | 2. the source's writers are paused; the target catches up; both are compared | the pause ends by itself |
 //! | 3. the fence is raised at the masters; the target catches up with what may have slipped through | as 1; until then nobody writes |
 //! | 4. the target's first master is opened: this decides | the next run opens the others |
-//! | 5. the others are opened, the hook runs, the source's clients are disconnected | the next run does all of this |
+//! | 5. the others are opened, the hook runs, Sentinels forget the source, its clients are disconnected | the next run does all of this |
 
 use std::process::Command;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use super::compare::Comparison;
 use super::fence::{self, Fence};
 use super::live::{Live, moves_slots};
+use super::sentinels::Sentinels;
 use super::servers::Servers;
 use super::target::{State, Target};
 use crate::nodes::{NodeClient, parse_address};
@@ -119,7 +120,14 @@ impl Switch<'_> {
         let hooked = run_hook(self.terms, self.source, self.target);
         let mut lines =
             vec![format!("switched: {:.2} s without writes. {found}", paused.elapsed().as_secs_f64())];
-        let left = leave_source(self.terms, self.source, self.target, &mut fence.masters, &fence.note);
+        let left = leave_source(
+            self.terms,
+            self.source,
+            self.target,
+            &mut fence.masters,
+            fence.sentinels,
+            &fence.note,
+        );
         lines.extend(left.as_ref().ok().cloned());
         lines.extend(
             fence
@@ -196,26 +204,31 @@ pub(super) fn run_hook(terms: &Terms, source: &Servers, target: &Target) -> Resu
     Ok(())
 }
 
-/// Disconnects the source's clients, so that they look for their server anew, and has the source follow the
-/// target if that is wanted. Returns what the source is now.
+/// Has the source's Sentinels forget it, and disconnects its clients, so that they look for their server anew.
+/// Has the source follow the target if that is wanted. Returns what the source is now.
 pub(super) fn leave_source(
     terms: &Terms,
     source: &Servers,
     target: &Target,
     masters: &mut [NodeClient],
+    sentinels: Sentinels,
     note: &str,
 ) -> Result<String> {
+    // First, or clients that are disconnected would be sent to the source again.
+    let released = sentinels.release();
     let left = (|| {
         for master in &mut *masters {
-            master.call::<()>(&["CLIENT", "UNPAUSE"])?;
+            // Before the pause ends. A client that got NOREPLICAS might keep the source's address.
             ["normal", "pubsub"]
                 .iter()
                 .try_for_each(|kind| master.call::<()>(&["CLIENT", "KILL", "TYPE", kind]))?;
+            master.call::<()>(&["CLIENT", "UNPAUSE"])?;
         }
         let (true, [master]) = (terms.keeps_source, masters) else {
             return Ok("the source refuses writes (min-replicas-to-write 100000)".to_owned());
         };
-        let (login, (host, port)) = (&target.servers.login, parse_address(&target.layout.masters[0])?);
+        let (login, (host, port)) =
+            (&target.servers.login, parse_address(&target.servers.layout()?.masters[0])?);
         for (name, value) in [("masteruser", &login.user), ("masterauth", &login.password)] {
             master.call_with::<()>(
                 &["CONFIG", "SET", name],
@@ -237,7 +250,8 @@ pub(super) fn leave_source(
             master.address
         ))
     })();
-    left.map_err(|error: anyhow::Error| {
+    let left = left.map_err(|error: anyhow::Error| {
         error.context("the switch is done, and the source refuses writes, but")
-    })
+    });
+    Ok([vec![left?], released?].concat().join("\n"))
 }

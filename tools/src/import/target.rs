@@ -19,8 +19,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(50);
 /// Errors after which the same request may succeed.
-const PASSING: [&str; 7] =
-    ["MOVED", "READONLY", "CLUSTERDOWN", "TRYAGAIN", "LOADING", "NOREPLICAS", "MISCONF"];
+const PASSING: [&str; 8] =
+    ["MOVED", "READONLY", "CLUSTERDOWN", "MASTERDOWN", "TRYAGAIN", "LOADING", "NOREPLICAS", "MISCONF"];
 
 /// What the target has cannot be continued, for this reason. It is emptied, and the copy begins again.
 #[derive(Debug)]

@@ -1,0 +1,132 @@
+//! The Sentinels of a source, at the switch. Before it they must agree on the master, and they name replicas
+//! that the master does not list. After it they forget the master. Otherwise they would go on sending clients
+//! there, and could promote a replica that was down during the switch, and so has no fence.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::servers::Servers;
+use crate::nodes::{NodeClient, address_text};
+
+/// What a Sentinel says about one server.
+type Entry = BTreeMap<String, String>;
+
+fn field<'e>(entry: &'e Entry, name: &str) -> &'e str {
+    entry.get(name).map_or("", String::as_str)
+}
+
+/// `None` for the import's own connection, which has no port.
+fn address_of(entry: &Entry) -> Option<String> {
+    let port = field(entry, "port").parse().ok().filter(|port| *port > 0)?;
+    Some(address_text(field(entry, "ip"), port))
+}
+
+/// A Sentinel that answers, and watches the master.
+struct Sentinel {
+    client: NodeClient,
+    master: Entry,
+}
+
+/// All Sentinels of one master: those that were named, and those that these know.
+#[derive(Default)]
+pub(super) struct Sentinels {
+    name: String,
+    /// Those that were named come first.
+    watching: Vec<Sentinel>,
+    /// The addresses of those that cannot be asked, and why.
+    silent: Vec<(String, String)>,
+    /// The replicas that any of them knows.
+    pub replicas: BTreeSet<String>,
+}
+
+impl Sentinels {
+    /// Asks them. There are none if the source was not named by its Sentinels. Nothing is changed.
+    pub fn find(source: &Servers) -> Self {
+        let Some((name, mut addresses)) = source.sentinels() else { return Self::default() };
+        let (mut this, mut ids) = (Self { name, ..Self::default() }, BTreeSet::new());
+        let mut next = 0;
+        while let Some(address) = addresses.get(next).cloned() {
+            next += 1;
+            match this.ask(source, &address, &mut ids) {
+                Ok(others) => {
+                    let new: Vec<_> = others.into_iter().filter(|other| !addresses.contains(other)).collect();
+                    addresses.extend(new);
+                }
+                Err(error) => this.silent.push((address, format!("{error:#}"))),
+            }
+        }
+        this
+    }
+
+    /// Adds one, unless it is known by another address or does not watch the master. Returns the other
+    /// Sentinels that it knows.
+    fn ask(&mut self, source: &Servers, address: &str, ids: &mut BTreeSet<String>) -> Result<Vec<String>> {
+        let mut client = source.connect_to_sentinel(address)?;
+        let masters: Vec<Entry> = client.call(&["SENTINEL", "MASTERS"])?;
+        let master = masters.into_iter().find(|master| field(master, "name") == self.name);
+        let id: String = client.call(&["SENTINEL", "MYID"])?;
+        let (Some(master), false) = (master, ids.contains(&id)) else { return Ok(Vec::new()) };
+        let replicas: Vec<Entry> = client.call(&["SENTINEL", "REPLICAS", &self.name])?;
+        let others: Vec<Entry> = client.call(&["SENTINEL", "SENTINELS", &self.name])?;
+        ids.insert(id);
+        self.replicas.extend(replicas.iter().filter_map(address_of));
+        self.watching.push(Sentinel { client, master });
+        Ok(others
+            .iter()
+            .filter(|other| !ids.contains(field(other, "runid")))
+            .filter_map(address_of)
+            .collect())
+    }
+
+    /// Checks that all name this master, and that those that do not answer could not elect another one.
+    pub fn check(&self, master: &str) -> Result<()> {
+        let mut known = 0;
+        for Sentinel { client, master: entry } in &self.watching {
+            let (sentinel, named) = (&client.address, address_of(entry).unwrap_or_default());
+            ensure!(
+                !field(entry, "flags").contains("failover_in_progress"),
+                "the Sentinel {sentinel} is replacing the master"
+            );
+            ensure!(
+                named == master,
+                "the Sentinel {sentinel} names {named} as the master, and the import follows {master}. If that lasts, mend or stop \
+                 the Sentinel that is wrong"
+            );
+            known = known.max(1 + field(entry, "num-other-sentinels").parse::<usize>().unwrap_or(0));
+        }
+        let silent: Vec<&str> = self.silent.iter().map(|(_, why)| why.as_str()).collect();
+        ensure!(
+            self.name.is_empty() || 2 * self.watching.len() >= known.max(1),
+            "only {} of {known} Sentinels answer, and the others could replace the master unseen ({}). Name more of them in --from; \
+             SENTINEL RESET {} makes a Sentinel forget those that are gone for good",
+            self.watching.len(),
+            silent.join("; "),
+            self.name
+        );
+        Ok(())
+    }
+
+    /// Has them forget the master. Returns lines for the operator.
+    pub fn release(mut self) -> Result<Vec<String>> {
+        let (name, mut lines) = (&self.name, Vec::new());
+        // Those that were named go last. If this is broken off, the next run finds the rest through them.
+        for Sentinel { client, .. } in self.watching.iter_mut().rev() {
+            client.call::<()>(&["SENTINEL", "REMOVE", name]).with_context(|| {
+                format!("the switch is done, but the Sentinels still name the old master: send each SENTINEL REMOVE {name}")
+            })?;
+        }
+        if let Some(Sentinel { master, .. }) = self.watching.first() {
+            let [ip, port, quorum] = ["ip", "port", "quorum"].map(|name| field(master, name));
+            let addresses: Vec<&str> = self.watching.iter().map(|one| one.client.address.as_str()).collect();
+            lines.push(format!(
+                "the Sentinels {} have forgotten {name}. They had: SENTINEL MONITOR {name} {ip} {port} {quorum}",
+                addresses.join(", ")
+            ));
+        }
+        lines.extend(self.silent.iter().map(|(address, why)| {
+            format!("warning: the Sentinel {address} may still name the old master. Stop it, or send it SENTINEL REMOVE {name} ({why})")
+        }));
+        Ok(lines)
+    }
+}
