@@ -42,6 +42,7 @@ TAGS = {
     "Not supported in cluster mode": "cluster:skip",
     "Not supported on singledb": "singledb:skip",
     "large memory flag not provided": "large-memory",
+    "Follows another server": "replicaof",
 }
 # Makes the suite name each test that it leaves out with a whole group, and leave out tests by words in their code.
 LEAVE_OUT = r"""
@@ -49,6 +50,11 @@ proc leave_out {code why} {
     foreach {all name quoted} [regexp -all -inline {\ytest\s+(?:\{([^\}]*)\}|"([^"]*)")} $code] {
         send_data_packet $::test_server_fd ignore "$name$quoted: $why"
     }
+}
+proc follows_another_server {code why_name} {
+    upvar $why_name why
+    set why "Follows another server"
+    expr {[regexp {(slaveof|replicaof) (\$|\[srv)} $code] && ![regexp start_server $code]}
 }
 proc unusable_word {code} {
     foreach word {WORDS} { if {[regexp -- $word $code]} { return $word } }
@@ -134,6 +140,7 @@ def workplace(redis, binary, reasons):
     replace(server, "Ready to accept", "ready to accept")
     replace(server, "Failed listening on port", "Address already in use")
     replace(server, "send_data_packet $::test_server_fd ignore $err", "leave_out $code $err")
+    replace(server, "if {![tags_acceptable $::tags err]}", "if {![tags_acceptable $::tags err] || [follows_another_server $code err]}")
     server.write_text(server.read_text() + LEAVE_OUT.replace("WORDS", " ".join("{%s}" % word for word in reasons.words)))
     before = "    set tags [concat $::tags $tags]\n"
     unusable = 'if {[set word [unusable_word $code]] ne ""} { send_data_packet $::test_server_fd ignore "$name: Code: $word"; return }'
@@ -144,8 +151,6 @@ def workplace(redis, binary, reasons):
     # These lines belong to no test, and would end the file: holdfast has no debugger for scripts.
     hello = "    r eval {return 'hello'} 0\n"
     replace(place / "tests" / "unit" / "scripting.tcl", f"\n    r script debug sync\n{hello}{hello}", "\n")
-    # A node has many threads. Some of them still run for a moment after SIGSTOP, and the suite's own function waits for that.
-    replace(place / "tests" / "unit" / "wait.tcl", "exec kill -SIGSTOP", "pause_process")
     for file in (place / "tests" / "unit").glob("acl*.tcl"):
         for old, new in REWORDED:
             file.write_text(re.sub(old, new, file.read_text()))

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use holdfast_storage::data_dir::DataDir;
 use holdfast_tests::client::Reply;
 use holdfast_tests::cluster::{ClusterUnderTest, PATIENCE, Suite, wait_for};
 use holdfast_tests::cluster_view;
@@ -184,6 +185,8 @@ fn a_node_that_was_killed_on_a_full_disk_starts_again_and_refuses_writes() {
         std::fs::remove_file(disk.path.join(log).join("reserve")).ok();
     }
     std::fs::remove_file(&ballast).expect("the ballast can go");
+    // As after a power cut: the node has to begin an epoch.
+    DataDir::open_offline(&disk.path).and_then(|data| data.mark_log_incomplete()).expect("there is room");
     fill(&ballast, 5 << 20);
     node.start();
     let mut client = node.client();

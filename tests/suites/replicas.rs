@@ -88,8 +88,8 @@ fn commands_without_the_write_flag_change_nothing_on_a_replica() {
                 reply = client.try_call(&["EXEC"]);
             }
             is_answered |= !in_transaction && reply.is_ok_and(|reply| !matches!(reply, Reply::Error(_)));
-            assert_eq!(state(), before, "{request:?} changed the replica");
         }
+        assert_eq!(state(), before, "{name} has changed the replica");
         answered += usize::from(is_answered);
     }
     println!("{asked} commands asked, {answered} of them answered");
