@@ -108,7 +108,8 @@ pub struct ImportArguments {
     /// A switch that would hold writes back for longer is undone; default: 1s
     #[arg(long, value_name = "TIME", value_parser = parse_pause, help_heading = LIVE)]
     max_pause: Option<Duration>,
-    /// After the switch from one server to a lone node or a replica set, make that server a replica of the target
+    /// After the switch from one server to a lone node or a replica set, make that server a replica of the
+    /// target
     #[arg(long, help_heading = LIVE)]
     keep_source: bool,
     /// Where what the source sends waits for the target; default: the directory for temporary files

@@ -204,8 +204,8 @@ pub(super) fn run_hook(terms: &Terms, source: &Servers, target: &Target) -> Resu
     Ok(())
 }
 
-/// Has the source's Sentinels forget it, and disconnects its clients, so that they look for their server anew.
-/// Has the source follow the target if that is wanted. Returns what the source is now.
+/// Has the source's Sentinels forget it, and disconnects its clients, so that they look for their server
+/// anew. Has the source follow the target if that is wanted. Returns what the source is now.
 pub(super) fn leave_source(
     terms: &Terms,
     source: &Servers,

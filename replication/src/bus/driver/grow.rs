@@ -1,6 +1,6 @@
-//! A lone node's first start as a member. It founds a cluster that continues its log. In a replica set it also
-//! takes all slots, so that its clients are served at once. A node that has never taken a write does not: it
-//! may be one of several that `holdfast cluster create` is about to form.
+//! A lone node's first start as a member. It founds a cluster that continues its log. In a replica set it
+//! also takes all slots, so that its clients are served at once. A node that has never taken a write does
+//! not: it may be one of several that `holdfast cluster create` is about to form.
 
 use holdfast_cluster::change::Change;
 use holdfast_cluster::interface::OwnRecord;

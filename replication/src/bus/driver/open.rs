@@ -181,8 +181,8 @@ async fn open_group(
     let group = MetadataGroup::open(&path, directory.boot(), me.identity(), book.clone(), timeout_ms).await?;
     match group.cluster() {
         Some(cluster) if directory.identity().in_group => secrets.set_membership(Membership { cluster, key }),
-        // Also if the first start ended halfway: the node has served nothing since. A header that was put back
-        // from the time before does not replace a group with other members.
+        // Also if the first start ended halfway: the node has served nothing since. A header that was put
+        // back from the time before does not replace a group with other members.
         _ if grow::is_of_lone_node(store, myself) && group.watch().borrow().registry.nodes.len() <= 1 => {
             grow::found_with_data(&group, me, store, myself).await?;
         }
