@@ -277,7 +277,7 @@ tests:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45s
         exp_samples: [{labels: '{alertname="HoldfastReplicaOutOfSync"}', value: 1}]
-  - name: a replica without a cluster
+  - name: a member of a replica set is judged by its master, though it says cluster_enabled 0
     interval: 5s
     input_series:
       - {series: 'holdfast_build_info{job="holdfast", instance="a"}', values: 1x99}
@@ -286,7 +286,7 @@ tests:
     promql_expr_test:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45s
-        exp_samples: [{labels: '{alertname="HoldfastReplicaOutOfSync"}', value: 1}]
+        exp_samples: []
   - name: no leader
     interval: 5s
     input_series:

@@ -164,7 +164,6 @@ groups:
             unless on (job, instance) holdfast_serves == 0
             unless on (job, instance) ALERTS{alertname=~"Holdfast(NodeHangs|DiskFull|DiskFailed)"}
           )
-          or (redis_master_link_up == 0 and on (job, instance) redis_cluster_enabled == 0 and on (job, instance) holdfast_build_info)
         for: 40s
         labels: {severity: warning}
         annotations:

@@ -274,7 +274,9 @@ fn node(
         durable_lsn: number("log_durable_lsn"),
         behind_bytes: master_end.zip(written_lsn).map(|(end, written)| end.saturating_sub(written)),
         log_bytes: number("log_bytes"),
-        writes_wait_for: own.and_then(|own| own.get("write_waits_for").cloned()),
+        writes_wait_for: own
+            .filter(|_| !line.has("witness"))
+            .and_then(|own| own.get("write_waits_for").cloned()),
         figures: own.map(figures),
         ..Node::default()
     }

@@ -21,9 +21,13 @@ impl Node {
     /// Checks whether a write may run now.
     ///
     /// # Errors
-    /// As [`Self::may_append`], and READONLY while an import fills the node.
+    /// As [`Self::may_append`], and READONLY on a witness, and while an import fills the node.
     #[inline]
     pub fn may_write(&self, config: &Config) -> Result<(), CommandError> {
+        // A witness is the master of its empty shard. So no route stops a write without keys.
+        if config.witness {
+            return Err(CommandError::Text("READONLY This member is a witness, and holds no data".into()));
+        }
         self.may_append(config)?;
         if self.store.slots().is_being_filled() { Err(self.being_filled()) } else { Ok(()) }
     }

@@ -74,6 +74,14 @@ fn directives_that_make_no_sense_are_refused_at_the_start() {
         let mut node = Node::new(SUITE.binary, directory.path(), &[]);
         assert_has(&refusal_at_start(&mut node, options, &[]), &[why]);
     }
+    let mut lone = Node::started(SUITE.binary, directory.path(), &[]);
+    assert!(lone.client().call(&["SET", "k", "v"]).is_ok());
+    lone.kill();
+    let (as_witness, back) =
+        (["--replica-set", "a", "--witness", "yes"], ["--replica-set", "", "--witness", "no"]);
+    assert_has(&refusal_at_start(&mut lone, &as_witness, &back), &["its directory has keys"]);
+    lone.start();
+    assert!(lone.client().call(&["APPEND", "k", "v"]).integer() == 2, "it is a lone node as before");
 }
 
 #[test]
@@ -130,6 +138,18 @@ fn create_forms_a_replica_set_around_the_member_with_data_and_members_are_replac
     assert_has(&text, &["replica set main serves", "copies   2, on", &set.service_address(2).to_string()]);
     assert!(!text.contains(&all[0]) && !text.contains(&all[3]) && !text.contains("slots"), "{text}");
     assert_eq!(key_count(&set, 2), 2);
+
+    // Only a master that is alone may take another name.
+    let at = format!("--port {}", set.nodes[1].port);
+    for node in [2, 4] {
+        assert_has(&tool(&format!("cluster remove {} {at}", all[node])).unwrap(), &["no failover"]);
+    }
+    set.stop(1);
+    set.nodes[1].add_options(&["--replica-set", "other"]);
+    set.restart(1);
+    write(&set, 1, 1);
+    assert_has(&set.nodes[1].log(), &["had `replica-set main`, and has `replica-set other`"]);
+    assert_eq!(key_count(&set, 1), 4);
 }
 
 #[test]
@@ -145,7 +165,7 @@ fn two_copies_and_a_witness_lose_nothing_whichever_is_killed() {
     assert_has(&page("/state.json"), &["replica set main serves", "The replica set has 2 copies"]);
     for line in ["SET k v", "FLUSHALL", "FUNCTION FLUSH", "SWAPDB 0 1"] {
         let reply = set.ask(2, &Vec::from_iter(line.split(' ')));
-        assert!(reply.is_error_code("READONLY"), "{line}: {reply}");
+        assert!(reply.to_string().contains("holds no data"), "{line}: {reply}");
     }
     write(&set, 0, 0);
 
@@ -162,12 +182,11 @@ fn two_copies_and_a_witness_lose_nothing_whichever_is_killed() {
     set.kill9(0);
     write(&set, 1, 3);
     set.kill9(1);
-    let refusal = |node: &mut Node, options, back| refusal_at_start(node, options, back);
     assert_has(
-        &refusal(&mut set.nodes[0], &["--witness", "yes"], &["--witness", "no"]),
+        &refusal_at_start(&mut set.nodes[0], &["--witness", "yes"], &["--witness", "no"]),
         &["`witness yes`, but"],
     );
-    let renamed = refusal(&mut set.nodes[0], &["--replica-set", "other"], &["--replica-set", NAME]);
+    let renamed = refusal_at_start(&mut set.nodes[0], &["--replica-set", "other"], &["--replica-set", NAME]);
     assert_has(&renamed, &["a node with `replica-set main`", "started with `replica-set other`"]);
     set.restart(0);
     set.wait_until("the two to agree that the master has failed", PATIENCE, || {
@@ -182,6 +201,27 @@ fn two_copies_and_a_witness_lose_nothing_whichever_is_killed() {
     assert_eq!(set.wait_until_settled(), 1);
     assert_eq!((key_count(&set, 1), key_count(&set, 0)), (10, 10));
     assert_eq!(cluster_view::info_number(set.nodes[2].address(), "log_written_lsn").ok(), Some(0));
+    assert_has(
+        &tool(&format!("status --port {}", set.service_address(2).port())).unwrap_err(),
+        &["own port"],
+    );
+
+    // Two machines are lost for good.
+    set.kill9_all();
+    let recover = |node: usize| {
+        let (directory, address) = (set.directory_of(node), set.nodes[node].address());
+        tool(&format!("cluster recover {} --keep {address} --yes", directory.display()))
+    };
+    assert_has(&recover(2).unwrap_err(), &["only witnesses are left"]);
+    assert_has(&recover(0).unwrap(), &["replica set main", "witness"]);
+    set.restart(0);
+    write(&set, 0, 5);
+    assert_eq!(key_count(&set, 0), 12);
+    assert_has(&tool(&format!("status --port {}", set.nodes[0].port)).unwrap_err(), &["only 1 member"]);
+    set.stop(0);
+    let as_cluster =
+        ["--replica-set", "", "--service-port", "0", "--sentinel-port", "0", "--cluster-enabled", "yes"];
+    assert_has(&refusal_at_start(&mut set.nodes[0], &as_cluster, &[]), &["started with no `replica-set`"]);
 }
 
 #[test]
@@ -200,5 +240,6 @@ fn up_starts_a_replica_set_that_comes_back_with_its_data() {
     assert_has(&tool(&format!("down --dir {dir}")).unwrap(), &["3 nodes stopped"]);
     assert_has(&up("").unwrap_err(), &["--replica-set main"]);
     up(" --replica-set").unwrap();
-    assert_eq!(ask(port, &["MGET", "a", "b"]).flat(), "1 2");
+    assert_eq!(ask(port + 5, &["MGET", "a", "b"]).flat(), "1 2");
+    assert_has(&ask(port + 8, &["SENTINEL", "MASTERS"]).flat(), &["main"]);
 }

@@ -51,7 +51,7 @@ fn a_past_moment_comes_back_after_a_failover_whichever_member_is_named() {
     assert_eq!(then, ["1 1", "x y z", "299", "1"]);
     run(&mut set.client(2), &["AUTH app pw"]);
     tool(&format!("mark then --node {witness}")).unwrap();
-    tool(&format!("backup file://{root}/backup --node {witness}")).unwrap();
+    tool(&format!("backup file://{root}/backup --node {}", set.service_address(1))).unwrap();
 
     set.kill9(0);
     set.wait_until_promoted(1);
@@ -70,6 +70,9 @@ fn a_past_moment_comes_back_after_a_failover_whichever_member_is_named() {
     tool(&format!("restore --until then --replace --into {first}")).unwrap();
     assert_eq!(contents(&mut client), then);
     run(&mut set.client(1), &["AUTH app pw"]);
+    run(&mut client, &["SELECT 3", "DEL a"]);
+    tool(&format!("restore --until then --into {}", set.service_address(2))).unwrap();
+    assert_eq!(contents(&mut client), then);
     assert!(tool(&format!("wal history a --node {first}")).unwrap().contains("MSET"));
 
     tool(&format!("restore --archive file://{root}/backup --dir {root}/old")).unwrap();

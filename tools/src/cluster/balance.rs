@@ -215,10 +215,7 @@ pub fn drain(arguments: &DrainArguments, out: &mut dyn Write) -> Result<()> {
             "{node} has no slots any more, but the archive lacks its last writes, so do not remove it yet: {trouble}"
         );
     }
-    writeln!(
-        out,
-        "{node} has no slots any more: remove it from the cluster with `redis-cli --cluster del-node`"
-    )?;
+    writeln!(out, "{node} has no slots any more: remove it with `holdfast cluster remove`")?;
     Ok(())
 }
 
