@@ -233,6 +233,13 @@ impl Node {
         self.is_sharded
     }
 
+    /// Whether a replica answers this session's reads without READONLY. A node that asks for a part of a
+    /// partitioned sorted set wants the master's answer, also in a replica set.
+    #[inline]
+    pub fn replicas_answer(&self, session: &Session) -> bool {
+        !self.is_sharded && session.database() != holdfast_ids::DatabaseId::PARTS
+    }
+
     /// The cluster of a member of a replica set.
     #[inline]
     pub fn replica_set(&self) -> Option<&holdfast_replication::Handle> {

@@ -95,7 +95,7 @@ pub(super) fn check_route(
                 ids.clear();
                 return Ok(Routed::ANYWHERE);
             }
-            if !node.is_sharded() {
+            if node.replicas_answer(session) {
                 return match route::on_own_port(routes) {
                     _ if session.info.is_of_service_port
                         && !sabotage::is_on(Switch::ServiceReadsOnReplica) =>

@@ -208,7 +208,7 @@ fn check_role(node: &Node, session: &Session, data: &LockedSlots<'_>, needs: Nee
         _ if session.info.is_of_service_port && !sabotage::is_on(Switch::ServiceReadsOnReplica) => false,
         Reads::OnlyWatches | Reads::Nothing => true,
         Reads::AnySlot => node.is_replica(),
-        Reads::Keys => node.is_replica() && (session.readonly || !node.is_sharded()),
+        Reads::Keys => node.is_replica() && (session.readonly || node.replicas_answer(session)),
     };
     // Where the node is open to commands, only a slot that moves makes them wait.
     let ignores_moves =

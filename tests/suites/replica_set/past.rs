@@ -56,8 +56,8 @@ fn a_past_moment_comes_back_after_a_failover_whichever_member_is_named() {
     set.kill9(0);
     set.wait_until_promoted(1);
     set.restart(0);
-    set.wait_until_settled();
-    let mut client = set.client(1);
+    set.wait_caught_up(1, 0);
+    let mut client = set.service_client(2);
     assert_eq!(contents(&mut client), then);
     run(&mut client, &["SELECT 15", &format!("HF.FENCED lock {token} SET fenced 1")]);
     run(&mut client, &["SELECT 3", "MSET a 2 b 2", "FLUSHALL"]);
