@@ -4,10 +4,11 @@
 use holdfast_ids::DATABASE_COUNT_MAX;
 use holdfast_storage::types::stream::Retention;
 
-use super::settings::{
-    AllowedFrom, AppendFsync, CertificateUser, Config, EndpointType, LogFormat, LogLevel, MaxmemoryPolicy,
-    RdbFormat, TlsAuthClients, WriteAck,
+use super::setting_types::{
+    AllowedFrom, AppendFsync, CertificateUser, EndpointType, LogFormat, LogLevel, MaxmemoryPolicy, RdbFormat,
+    TlsAuthClients, WriteAck,
 };
+use super::settings::Config;
 use super::value_kind::ValueKind;
 
 /// What holdfast does with a directive.

@@ -6,6 +6,8 @@
 pub mod key_events;
 /// The kinds of values: checks a directive's text and puts it into one form.
 pub mod value_kind;
+/// The types of the configuration's fields.
+pub mod setting_types;
 /// The typed configuration that the server reads.
 pub mod settings;
 /// The directives of a replica set that make no sense together.
@@ -27,9 +29,10 @@ mod reference;
 pub use directives::{has_credentials, is_secret};
 pub use file::{ConfigError, ConfigErrors, Invocation, Line, Source};
 pub use key_events::KeyEvents;
-pub use settings::{
-    AllowedFrom, AppendFsync, CertificateUser, Config, EndpointType, LogFormat, LogLevel, MaxmemoryPolicy,
+pub use setting_types::{
+    AllowedFrom, AppendFsync, CertificateUser, EndpointType, LogFormat, LogLevel, MaxmemoryPolicy,
     MemoryShare, OutputLimit, OutputLimits, RdbFormat, TlsAuthClients, WriteAck,
 };
+pub use settings::Config;
 pub use shared::{Caller, SetError, SharedConfig};
 pub use value_kind::host_and_port;

@@ -69,6 +69,7 @@ fn a_past_moment_comes_back_after_a_failover_whichever_member_is_named() {
     run(&mut client, &["FUNCTION FLUSH", "DEL board", "ACL DELUSER app"]);
     tool(&format!("restore --until then --replace --into {first}")).unwrap();
     assert_eq!(contents(&mut client), then);
+    tool(&format!("restore --until then --users --into {first}")).unwrap();
     run(&mut set.client(1), &["AUTH app pw"]);
     run(&mut client, &["SELECT 3", "DEL a"]);
     tool(&format!("restore --until then --into {}", set.service_address(2))).unwrap();
