@@ -74,7 +74,7 @@ fn a_past_moment_comes_back_after_a_failover_whichever_member_is_named() {
     run(&mut client, &["SELECT 3", "DEL a"]);
     tool(&format!("restore --until then --into {}", set.service_address(2))).unwrap();
     assert_eq!(contents(&mut client), then);
-    assert!(tool(&format!("wal history a --node {first}")).unwrap().contains("MSET"));
+    assert!(tool(&format!("wal history a --node {first}")).unwrap().contains("in database 3"));
 
     tool(&format!("restore --archive file://{root}/backup --dir {root}/old")).unwrap();
     let old = Node::started(SUITE.binary, format!("{root}/old").as_ref(), &[]);
