@@ -30,8 +30,10 @@ pub enum HandoverError {
     NotAReplica,
     /// No replica can take over, or the named one cannot.
     NoSuccessor,
-    /// It was aborted or has timed out, or an election has replaced it.
+    /// It was aborted, or an election has replaced it.
     GivenUp,
+    /// It was aborted at the caller's timeout.
+    TimedOut,
     /// Its outcome has not arrived in time.
     Undecided,
     /// The metadata group has not made the change; with the error reply.
@@ -52,6 +54,7 @@ impl fmt::Display for HandoverError {
             Self::NotAReplica => "ERR FAILOVER target HOST and PORT is not a replica.",
             Self::NoSuccessor => "ERR no such replica can take over now: `holdfast status` shows why",
             Self::GivenUp => "ERR the handover was given up before the replica had taken over. Try again",
+            Self::TimedOut => "ERR the replica has not taken over within the TIMEOUT. The master goes on",
             Self::Undecided => {
                 "ERR the handover has not ended yet: `holdfast status` shows who does not answer"
             }
@@ -130,9 +133,9 @@ pub async fn hand_over(
         if let Some(outcome) = platform::within_ms(timeout_ms, outcome(cluster, epoch, to)).await {
             return outcome;
         }
-        // The promotion may come first. The registry shows which has.
-        if let Err(error) = abort(cluster, Some(epoch)).await {
-            tracing::info!(%error, "a handover was not aborted at its timeout");
+        // If this fails, the promotion may have come first. The registry will show that.
+        if abort(cluster, Some(epoch)).await.is_ok() {
+            return Err(HandoverError::TimedOut);
         }
     }
     platform::within_ms(PATIENCE_MS, outcome(cluster, epoch, to))

@@ -14,6 +14,8 @@ mod one_redis;
 mod handovers;
 #[path = "replica_set/failures.rs"]
 mod failures;
+#[path = "replica_set/failover_command.rs"]
+mod failover_command;
 #[path = "replica_set/sentinel.rs"]
 mod sentinel;
 #[path = "replica_set/sentinel_strangers.rs"]

@@ -8,6 +8,8 @@ use holdfast_tests::replica_set::{NAME, ReplicaSet};
 
 use crate::SUITE;
 
+/// A pause of the machine must not cost a member its majority, because it closes its connections then.
+pub const PATIENT: [&str; 2] = ["--cluster-node-timeout", "10000"];
 const ADDRESS: [&str; 3] = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME];
 
 /// A client of a member's Sentinel port. Waits until the member answers there.
@@ -45,7 +47,7 @@ fn await_events(subscriber: &mut Client, events: &[String]) {
 
 #[test]
 fn every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
-    let mut set = ReplicaSet::formed(SUITE, "sentinel", &[]);
+    let mut set = ReplicaSet::formed(SUITE, "sentinel", &PATIENT);
     for index in 0..3 {
         check_answers(&set, index);
     }
@@ -116,7 +118,7 @@ fn every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
 
 #[test]
 fn a_witness_is_a_sentinel_and_no_replica() {
-    let set = ReplicaSet::formed_with_witness(SUITE, "sentinel-witness", &[]);
+    let set = ReplicaSet::formed_with_witness(SUITE, "sentinel-witness", &PATIENT);
     for index in [0, 2] {
         let texts =
             [&format!("port {} ", set.service_address(0).port()), "num-slaves 1 num-other-sentinels 2"];

@@ -15,7 +15,7 @@ use holdfast_tests::replica_set::{NAME, ReplicaSet};
 use holdfast_tests::skip::skip_test;
 
 use crate::SUITE;
-use crate::sentinel::sentinel;
+use crate::sentinel::{PATIENT, sentinel};
 
 const FAILOVER: [&str; 3] = ["SENTINEL", "FAILOVER", NAME];
 const MASTER: [&str; 3] = ["SENTINEL", "MASTER", NAME];
@@ -28,7 +28,7 @@ fn await_close(set: &ReplicaSet, client: &mut Client, who: &str) {
 
 #[test]
 fn strangers_get_addresses_and_nothing_else() {
-    let set = ReplicaSet::formed(SUITE, "sentinel-strangers", &["--maxclients", "100"]);
+    let set = ReplicaSet::formed(SUITE, "sentinel-strangers", &[PATIENT, ["--maxclients", "100"]].concat());
     check_limits(&set);
     check_logins(&set);
     set.assert_no_errors_logged();
