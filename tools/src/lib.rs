@@ -58,8 +58,8 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Start a local cluster or replica set and keep it running until Ctrl-C; started again, it comes back with
-    /// its data
+    /// Start a local cluster or replica set and keep it running until Ctrl-C; started again, it comes back
+    /// with its data
     Up(up::UpArguments),
     /// Stop a local cluster that runs in the background
     Down(up::DownArguments),
@@ -81,7 +81,8 @@ enum Verb {
     Feed(feed::FeedArguments),
     /// Find out what was changed, when and by whom: reads the archive or a node's log, without changing it
     Wal(wal::WalArguments),
-    /// Create a replica set or a cluster, add and remove nodes, move slots, or recover when a majority is lost
+    /// Create a replica set or a cluster, add and remove nodes, move slots, or recover when a majority is
+    /// lost
     Cluster(cluster::ClusterArguments),
     /// Let a stopped node whose log is damaged start again; first shows what would be lost
     Salvage(salvage::SalvageArguments),

@@ -178,7 +178,8 @@ fn two_copies_and_a_witness_lose_nothing_whichever_is_killed() {
     set.restart(2);
     status_when_well(&set, 1);
 
-    // The master acknowledges alone, and dies. Its replica and the witness are a majority, but lack that write.
+    // The master acknowledges alone, and dies. Its replica and the witness are a majority, but lack that
+    // write.
     set.kill9(0);
     write(&set, 1, 3);
     set.kill9(1);

@@ -21,7 +21,8 @@ use crate::up::forming::share;
 /// Arguments of `holdfast cluster create`.
 #[derive(Args)]
 pub struct CreateArguments {
-    /// The nodes: they must run, be empty, and have the same secret. One member of a replica set may have keys
+    /// The nodes: they must run, be empty, and have the same secret. One member of a replica set may have
+    /// keys
     #[arg(value_name = "HOST:PORT", required = true)]
     nodes: Vec<String>,
     /// Replicas of each master of a cluster [default: 1]

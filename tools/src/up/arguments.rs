@@ -9,8 +9,8 @@ use crate::login::Login;
 /// Arguments of `holdfast up`.
 #[derive(Args)]
 pub struct UpArguments {
-    /// Start a replica set instead of a cluster: three members that look like one Redis. The three ports after
-    /// their data ports lead to the master, and the next three answer as Sentinels
+    /// Start a replica set instead of a cluster: three members that look like one Redis. The three ports
+    /// after their data ports lead to the master, and the next three answer as Sentinels
     #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "main")]
     #[arg(conflicts_with_all = ["masters", "replicas"])]
     pub(super) replica_set: Option<String>,

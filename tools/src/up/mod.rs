@@ -1,6 +1,6 @@
 //! `holdfast up` and `holdfast down`: a real cluster or replica set on this machine, one process per node,
-//! each with its own directory under `--dir`. The number and the addresses of the nodes are stored there, too,
-//! so that the next `up` starts the same cluster. Modules in layer order, lowest first.
+//! each with its own directory under `--dir`. The number and the addresses of the nodes are stored there,
+//! too, so that the next `up` starts the same cluster. Modules in layer order, lowest first.
 
 /// The command lines.
 mod arguments;
