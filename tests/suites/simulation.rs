@@ -1,4 +1,5 @@
-//! Six whole nodes in a simulated world, one run for each seed. An ordinary run always has the same seeds.
+//! A cluster of six whole nodes, or a replica set of three, in a simulated world, one run for each seed. An
+//! ordinary run always has the same seeds.
 //! `HOLDFAST_TEST_ROUNDS` sets the number of seeds, and `HOLDFAST_TEST_SEED` the first one (alone: the only
 //! one). `HOLDFAST_TEST_MINUTES` runs seeds for this long, from a random one on. `HOLDFAST_TEST_PROCESSES`
 //! seeds (two) run at a time. For a seed that fails, the test prints the command that runs exactly this seed
@@ -14,17 +15,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use holdfast_tests::simulation::coverage::Coverage;
+use holdfast_tests::simulation::layout::Layout;
 use holdfast_tests::simulation::processes::{parallel_runs, run, run_in_parallel, run_in_this_process};
 use holdfast_tests::simulation::sabotage::{ALL, Sabotage};
 use holdfast_tests::simulation::scenes::{SCENES, Scene};
 
 const RANDOM_FAULTS: &str = "random-faults";
+const REPLICA_SET_FAULTS: &str = "replica-set-faults";
 /// The first seed of an ordinary run, and its number of seeds.
 const FIRST_SEED: u64 = 1;
 const SEEDS: u64 = 40;
 /// Each change of the code changes what a seed does. So an ordinary run goes on until all that it counts has
 /// happened, with at most this many seeds.
 const SEEDS_MAX: u64 = 80;
+/// The number of seeds for a replica set.
+const REPLICA_SET_SEEDS: u64 = 12;
 /// Number of seeds for each scene while no rule is broken.
 const KEPT_SEEDS: u64 = 2;
 
@@ -78,9 +83,14 @@ mod chance {
 #[ignore = "started by the other tests"]
 fn run_one_seed() {
     let scene = |name: &str| SCENES.into_iter().find(|scene| format!("{scene:?}") == name);
-    let layout = |scenario: &str, _| scene(scenario.split_once('-')?.0).map(Scene::layout);
+    let layout = |scenario: &str, seed: u64| match scenario {
+        REPLICA_SET_FAULTS if seed.is_multiple_of(2) => Some(Layout::TwoCopiesAndWitness),
+        REPLICA_SET_FAULTS => Some(Layout::ThreeCopies),
+        _ => scene(scenario.split_once('-')?.0).map(Scene::layout),
+    };
     run_in_this_process(layout, |scenario, simulation| match scenario {
         RANDOM_FAULTS => simulation.random_faults().map(|report| format!("{report:?}")),
+        REPLICA_SET_FAULTS => simulation.random_faults_of_replica_set().map(|report| format!("{report:?}")),
         other => {
             let rule = |name: &str| ALL.into_iter().find(|broken| format!("{:?}", broken.switch) == name);
             match other.split_once('-') {
@@ -98,28 +108,39 @@ fn run_one_seed() {
 
 #[test]
 fn random_faults_lose_no_acknowledged_write() {
+    run_seeds_of(RANDOM_FAULTS, "random_faults", SEEDS, Coverage::missing);
+}
+
+#[test]
+fn a_replica_set_is_one_strictly_serializable_redis_under_faults() {
+    run_seeds_of(REPLICA_SET_FAULTS, "a_replica_set", REPLICA_SET_SEEDS, Coverage::missing_in_replica_sets);
+}
+
+/// Runs the seeds that the environment asks for. Otherwise runs the `usual` number, and more while something
+/// is `missing`. `test` is the beginning of the caller's name.
+fn run_seeds_of(scenario: &str, test: &str, usual: u64, missing: fn(&Coverage) -> Vec<&'static str>) {
     let asked_for = number("HOLDFAST_TEST_SEED");
     let budget = number("HOLDFAST_TEST_MINUTES").map(|minutes| Duration::from_secs(60 * minutes));
     let rounds = number("HOLDFAST_TEST_ROUNDS").unwrap_or(match (asked_for, budget) {
         (Some(_), _) => 1,
         (None, Some(_)) => u64::MAX,
-        (None, None) => SEEDS,
+        (None, None) => usual,
     });
-    let is_usual = asked_for.is_none() && budget.is_none() && rounds == SEEDS;
+    let is_usual = asked_for.is_none() && budget.is_none() && rounds == usual;
     let first = asked_for.unwrap_or_else(|| budget.map_or(FIRST_SEED, |_| fastrand::u64(..1 << 40)));
     let started = Instant::now();
     let (count, failures) = (AtomicU64::new(0), Mutex::new(Vec::new()));
     let coverage = Mutex::new(Coverage::default());
     let has_run = AtomicU64::new(0);
     let needs_more =
-        |seed| is_usual && seed < first + SEEDS_MAX && !coverage.lock().unwrap().missing().is_empty();
+        |seed| is_usual && seed < first + SEEDS_MAX && !missing(&coverage.lock().unwrap()).is_empty();
     let run_seeds = |_: &()| {
         while budget.is_none_or(|budget| started.elapsed() < budget)
             && let seed = first + count.fetch_add(1, Ordering::Relaxed)
             && (seed < first.saturating_add(rounds) || needs_more(seed))
         {
             has_run.fetch_add(1, Ordering::Relaxed);
-            let ended = run(&directory(), RANDOM_FAULTS, seed);
+            let ended = run(&directory(), scenario, seed);
             coverage.lock().unwrap().merge(&ended.coverage);
             match ended.failure {
                 None => println!("seed {seed}: {}", ended.report),
@@ -127,7 +148,7 @@ fn random_faults_lose_no_acknowledged_write() {
                     println!(
                         "seed {seed} FAILS: {failure}\n  trace: {}\n  again: {}",
                         ended.trace.display(),
-                        again(seed, "random_faults")
+                        again(seed, test)
                     );
                     failures.lock().unwrap().push(seed);
                 }
@@ -140,7 +161,7 @@ fn random_faults_lose_no_acknowledged_write() {
     println!("{}", coverage.table());
     println!("{count} seeds from {first} on in {:?}, {} failed", started.elapsed(), failures.len());
     assert!(failures.is_empty(), "seeds that fail: {failures:?}");
-    assert!(!is_usual || coverage.missing().is_empty(), "never happened: {:?}", coverage.missing());
+    assert!(!is_usual || missing(&coverage).is_empty(), "never happened: {:?}", missing(&coverage));
 }
 
 /// A slot leaves a shard just before that shard's archive begins anew, and the target's clock is ahead.

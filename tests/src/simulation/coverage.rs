@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The names of all faults, as [`super::faults::Fault::name`] returns them.
+/// The names of all faults of clusters, as [`super::faults::Fault::name`] returns them.
 pub const FAULTS: [&str; 33] = [
     "kill",
     "kill-shard",
@@ -93,6 +93,19 @@ pub const CHECKS: [&str; 18] = [
     "slow-failovers",
 ];
 
+/// What the runs of replica sets must have among them. They are too few for every fault.
+const IN_REPLICA_SETS: [&str; 9] = [
+    "kill",
+    "power-cut",
+    "isolate-from-nodes",
+    "hand-over",
+    "stop",
+    "masters-changed",
+    "writes-held",
+    "transactions",
+    "jobs-handed-out",
+];
+
 /// Counts by name.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Coverage(BTreeMap<String, u64>);
@@ -129,6 +142,11 @@ impl Coverage {
         let effects = EFFECTS.into_iter().map(|(name, _)| name);
         let all = FAULTS.into_iter().chain(effects).chain(CHECKS);
         all.filter(|name| self.count(name) == 0).collect()
+    }
+
+    /// As [`Self::missing`], for runs of replica sets.
+    pub fn missing_in_replica_sets(&self) -> Vec<&'static str> {
+        IN_REPLICA_SETS.into_iter().filter(|name| self.count(name) == 0).collect()
     }
 
     /// Parses the line that `Display` writes.

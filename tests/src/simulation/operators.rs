@@ -121,6 +121,10 @@ pub async fn complaint(address: SocketAddr, count: usize) -> Result<(), String> 
             return Err(format!("it does not say {wanted}"));
         }
     }
+    let me = lines.iter().find(|line| line.flags.contains("myself"));
+    if me.is_some_and(|me| me.flags.contains("witness")) {
+        return Ok(());
+    }
     let Reply::Bulk(text) = ask(address, words("INFO replication")).await? else {
         return Err("no info".into());
     };
@@ -129,7 +133,6 @@ pub async fn complaint(address: SocketAddr, count: usize) -> Result<(), String> 
         return Err("it does not follow its master".into());
     }
     if text.contains("role:master") {
-        let me = lines.iter().find(|line| line.flags.contains("myself"));
         let replicas = lines.iter().filter(|line| me.is_some_and(|me| line.master == me.id)).count();
         let in_sync = text.matches("in_sync=1").count();
         if in_sync < replicas.max(1) {
@@ -269,7 +272,11 @@ async fn form(addresses: &[SocketAddr], layout: Layout) -> Result<(), String> {
     for (index, address) in addresses[masters..].iter().enumerate() {
         let master = known.iter().find(|line| line.address == addresses[layout.home(masters + index)]);
         let master = master.ok_or("a master is unknown")?;
-        ask(*address, words(&format!("CLUSTER REPLICATE {}", master.id))).await?;
+        let attached = ask(*address, words(&format!("CLUSTER REPLICATE {}", master.id))).await;
+        // A witness refuses this. If it did not, a checker would find its keys.
+        if !layout.is_witness(masters + index) {
+            attached?;
+        }
     }
     Ok(())
 }

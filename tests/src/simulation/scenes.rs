@@ -127,7 +127,7 @@ pub enum Scene {
 }
 
 /// All scenes.
-pub const SCENES: [Scene; 35] = [
+pub const SCENES: [Scene; 39] = [
     Scene::IsolatedMaster,
     Scene::PatientClients,
     Scene::LoneMaster,
@@ -163,6 +163,10 @@ pub const SCENES: [Scene; 35] = [
     Scene::ArchivedMoves,
     Scene::ArchivedFailover,
     Scene::ArchivedLoss,
+    Scene::SetHandovers,
+    Scene::SetHandoversWithWitness,
+    Scene::SetUpgrade,
+    Scene::SetFailovers,
 ];
 
 impl Scene {
