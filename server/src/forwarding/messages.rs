@@ -45,6 +45,8 @@ pub enum Kind {
     EvaluatedScript = 9,
     /// To the successor, after the scripts. The body is a [`Handover`].
     Handover = 10,
+    /// The link still works. Both sides send it from time to time while the link has channels.
+    Alive = 11,
 }
 
 /// One message.
@@ -52,7 +54,7 @@ pub enum Kind {
 pub struct Message<'a> {
     /// What it says.
     pub kind: Kind,
-    /// The number that the forwarding member has given the channel; 0 for messages about a handover.
+    /// The number that the forwarding member has given the channel; 0 for messages about no client.
     pub channel: u64,
     /// Shorter than 4 GiB.
     pub body: &'a [u8],
@@ -71,8 +73,8 @@ impl<'a> Message<'a> {
     /// Takes the first message off a frame's body. `None`: it is cut short, or of an unknown kind.
     pub fn read(frame: &mut &'a [u8]) -> Option<Self> {
         use Kind::*;
-        const KINDS: [Kind; 10] =
-            [Open, Data, Credit, End, Recall, Return, Close, LoadedScript, EvaluatedScript, Handover];
+        const KINDS: [Kind; 11] =
+            [Open, Data, Credit, End, Recall, Return, Close, LoadedScript, EvaluatedScript, Handover, Alive];
         let (number, rest) = frame.split_first()?;
         let kind = *KINDS.get(usize::from(*number).checked_sub(1)?)?;
         let (channel, rest) = rest.split_first_chunk()?;

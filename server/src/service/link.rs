@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -12,6 +13,13 @@ use crate::forwarding::channel::{Channel, Last, Outbox};
 use crate::forwarding::messages::{Kind, Message};
 use crate::node::Node;
 use crate::platform;
+use crate::platform::sabotage::{self, Switch};
+
+/// Time between two messages of [`Kind::Alive`].
+const ALIVE_PERIOD_MS: u64 = 500;
+/// A link with clients ends when nothing has come for `cluster-node-timeout` and this much longer. A script
+/// may keep the other side's worker busy for that time.
+const BUSY_MS_MAX: u64 = 5000;
 
 /// The channels of a link, and what they have to send.
 #[derive(Default)]
@@ -20,9 +28,16 @@ pub(super) struct Link {
     pub channels: RefCell<BTreeMap<u64, Rc<Channel>>>,
 }
 
+/// For how long a link has had clients since its last byte came.
+#[derive(Default)]
+struct Silence {
+    received_bytes: u64,
+    lasted_ms: u64,
+}
+
 impl Link {
-    /// Runs until the link breaks or its member falls silent, and returns why. `on_message` gets every
-    /// message but data and credit, with the frame that has it. All channels have ended afterwards.
+    /// Runs until the link breaks, or it or its member falls silent, and returns why. `on_message` gets
+    /// every message but `Data`, `Credit` and `Alive`, with its frame. All channels have ended afterwards.
     pub async fn run(
         &self,
         node: &Node,
@@ -32,7 +47,7 @@ impl Link {
         let why = tokio::select! {
             biased;
             why = self.write(writer) => why,
-            why = self.read(reader, on_message) => why,
+            why = self.read(node, reader, on_message) => why,
             () = falls_silent(node, peer) => "it does not answer".to_owned(),
         };
         self.channels.borrow().values().for_each(|channel| channel.on_last(Last::Close));
@@ -59,13 +74,43 @@ impl Link {
         }
     }
 
+    /// To be called once a period. `false`: the link carries nothing any more, although its member may still
+    /// answer on others. That happens when a firewall forgets a connection, and TCP takes minutes to notice.
+    fn keep_alive(&self, node: &Node, silence: &mut Silence, received_bytes: u64) -> bool {
+        if received_bytes > silence.received_bytes {
+            *silence = Silence { received_bytes, lasted_ms: 0 };
+        }
+        if self.channels.borrow().is_empty() {
+            return true;
+        }
+        self.outbox.put(Message { kind: Kind::Alive, channel: 0, body: &[] });
+        // Periods are counted, so that a time in which this worker was busy itself counts only once.
+        silence.lasted_ms += ALIVE_PERIOD_MS;
+        silence.lasted_ms <= node.config.snapshot().cluster_node_timeout + BUSY_MS_MAX
+            || sabotage::is_on(Switch::SilentLinkKept)
+    }
+
     async fn read(
         &self,
+        node: &Node,
         mut reader: BusReader,
         mut on_message: impl FnMut(Message<'_>, &Bytes) -> Result<(), String>,
     ) -> String {
+        let mut period = pin!(platform::sleep_ms(ALIVE_PERIOD_MS));
+        let mut silence = Silence::default();
         loop {
-            let frame = match reader.next().await {
+            let next = tokio::select! {
+                biased;
+                () = &mut period => {
+                    period.set(platform::sleep_ms(ALIVE_PERIOD_MS));
+                    if self.keep_alive(node, &mut silence, reader.received_bytes()) {
+                        continue;
+                    }
+                    return format!("nothing has come on the link for {} ms", silence.lasted_ms);
+                }
+                next = reader.next() => next,
+            };
+            let frame = match next {
                 Ok(Some(frame)) => frame,
                 Ok(None) => return "it has closed the link".to_owned(),
                 Err(error) => return error.to_string(),
@@ -80,6 +125,7 @@ impl Link {
                         Ok(())
                     }
                     Kind::Data => Err("it has sent more than it may".to_owned()),
+                    Kind::Alive => Ok(()),
                     Kind::Credit => {
                         self.channel_of(message).iter().for_each(|channel| channel.on_credit());
                         Ok(())

@@ -123,6 +123,8 @@ pub enum Switch {
     WatchForgottenInMove,
     /// After a handover the new master runs commands before the subscribers and scripts have arrived.
     ArrivalsNotAwaited,
+    /// A link that forwards clients is kept although nothing comes on it.
+    SilentLinkKept,
 }
 
 /// Whether the rule is broken on this thread.
