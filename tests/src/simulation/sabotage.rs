@@ -27,7 +27,7 @@ const fn broken(switch: Switch, scene: Scene, seeds: u64, finding: Finding) -> S
 /// All rules whose breaking shows in runs of whole nodes. [`Switch::SequenceCheckSkipped`] shows only in the
 /// simulation of storage, and [`Switch::DeltaLeftOut`] only in `replication/tests/simulated_feed.rs`: this
 /// cluster is too small for it.
-pub const ALL: [Sabotage; 51] = [
+pub const ALL: [Sabotage; 52] = [
     broken(Switch::AckBeforeReplica, Scene::IsolatedMaster, 3, Finding::Acknowledged),
     broken(Switch::ShrinkBeforeCommit, Scene::IsolatedMaster, 6, Finding::Acknowledged),
     broken(Switch::LeaseIgnored, Scene::IsolatedMaster, 24, Finding::TwoMasters),
@@ -75,8 +75,9 @@ pub const ALL: [Sabotage; 51] = [
     broken(Switch::MovedSlotNotRestored, Scene::ArchivedMoves, 12, Finding::Archive),
     broken(Switch::NeededImagesDeleted, Scene::ArchivedFailover, 12, Finding::Archive),
     broken(Switch::AckBeforeReplica, Scene::SetFailovers, 6, Finding::Transactions),
-    broken(Switch::ServiceReadsOnReplica, Scene::SetHandovers, 6, Finding::Transactions),
-    broken(Switch::RepliesLeftBehind, Scene::SetHandovers, 6, Finding::Closed),
+    broken(Switch::ServiceReadsOnReplica, Scene::SetHandovers, 6, Finding::ErrorReply),
+    broken(Switch::RepliesLeftBehind, Scene::SetHandovers, 12, Finding::Session),
     broken(Switch::WatchForgottenInMove, Scene::SetHandovers, 6, Finding::Transactions),
     broken(Switch::ArrivalsNotAwaited, Scene::SetHandovers, 6, Finding::Subscriber),
+    broken(Switch::SilentLinkKept, Scene::SetInterruptedLinks, 3, Finding::WritesHang),
 ];

@@ -124,10 +124,13 @@ pub enum Scene {
     /// The master of a replica set with a witness is cut off from the other members. Later its successor is
     /// killed.
     SetFailovers,
+    /// The master of a replica set is cut off from the other members for a moment, which is too short for a
+    /// failover. The links that lost something then carry nothing any more, and no member is told.
+    SetInterruptedLinks,
 }
 
 /// All scenes.
-pub const SCENES: [Scene; 39] = [
+pub const SCENES: [Scene; 40] = [
     Scene::IsolatedMaster,
     Scene::PatientClients,
     Scene::LoneMaster,
@@ -167,6 +170,7 @@ pub const SCENES: [Scene; 39] = [
     Scene::SetHandoversWithWitness,
     Scene::SetUpgrade,
     Scene::SetFailovers,
+    Scene::SetInterruptedLinks,
 ];
 
 impl Scene {
@@ -177,7 +181,7 @@ impl Scene {
             | Self::ReplicaDiesWhileJoining
             | Self::LeftAloneWithoutData
             | Self::HandOverOfThree => Layout::Triples,
-            Self::SetHandovers | Self::SetUpgrade => Layout::ThreeCopies,
+            Self::SetHandovers | Self::SetUpgrade | Self::SetInterruptedLinks => Layout::ThreeCopies,
             Self::SetHandoversWithWitness | Self::SetFailovers => Layout::TwoCopiesAndWitness,
             _ => Layout::Pairs,
         }
@@ -274,7 +278,8 @@ impl Simulation {
             Scene::SetHandovers
             | Scene::SetHandoversWithWitness
             | Scene::SetUpgrade
-            | Scene::SetFailovers => {
+            | Scene::SetFailovers
+            | Scene::SetInterruptedLinks => {
                 unreachable!("a replica set has played it")
             }
             Scene::ArchivedLoss => {

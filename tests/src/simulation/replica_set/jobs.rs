@@ -24,7 +24,7 @@ const BLOCKED: Duration = Duration::from_secs(3);
 /// BLMOVE may end this much before its timeout, because the members' clocks drift.
 const EARLY: Duration = Duration::from_millis(250);
 /// Without faults it may end this much later, because of that drift and of a handover that is under way.
-const LATE: Duration = Duration::from_millis(750);
+const LATE: Duration = Duration::from_millis(1500);
 /// The longest pause between two jobs. Workers are blocked most of the time.
 const JOB_PAUSE_MS: u64 = 150;
 

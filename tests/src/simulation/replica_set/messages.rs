@@ -58,7 +58,9 @@ impl Messages {
 
     /// Listens to all channels until the run is over.
     pub(super) async fn listen(self: Rc<Self>, mut client: PlainClient) {
-        while client.connect().await && self.use_connection(&mut client).await.is_err() {}
+        while client.connect().await {
+            self.use_connection(&mut client).await.ok();
+        }
     }
 
     async fn use_connection(&self, client: &mut PlainClient) -> Result<(), Closed> {
@@ -69,7 +71,7 @@ impl Messages {
             let heard = Heard { from, until: from, numbers: Vec::new() };
             self.heard.borrow_mut().insert((client.name.clone(), channel), heard);
         }
-        while client.goes_on() {
+        while client.stays() {
             // The newest message may not be acknowledged yet.
             let published = self.sent.borrow().each_ref().map(|sent| sent.len().saturating_sub(1));
             sleep(PING_PAUSE).await;

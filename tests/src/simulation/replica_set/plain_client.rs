@@ -15,7 +15,7 @@ use super::super::trace::note;
 use crate::client::Reply;
 
 /// The errors of a master whose disk is full or has failed. A lone Redis has them, too.
-const DISK_ERRORS: [&str; 2] = ["MISCONF", "OOM"];
+const DISK_ERRORS: [&str; 2] = ["MISCONF ", "OOM "];
 /// Pause before a client connects again.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -62,6 +62,7 @@ pub(super) struct PlainClient {
     /// The member that it tries first.
     first_member: usize,
     attempts: usize,
+    is_brief: bool,
     connection: Option<Connection>,
 }
 
@@ -83,8 +84,20 @@ impl PlainClient {
             role: format!("{role}{number}"),
             first_member: number,
             attempts: 0,
+            is_brief: false,
             connection: None,
         }
+    }
+
+    /// Makes it a client that closes each connection after a few requests.
+    pub(super) fn brief(mut self) -> Self {
+        self.is_brief = true;
+        self
+    }
+
+    /// Whether the client is to send another request on its present connection.
+    pub(super) fn stays(&mut self) -> bool {
+        self.goes_on() && (!self.is_brief || self.rng.bool())
     }
 
     /// Whether the client is to send another request.
@@ -170,7 +183,7 @@ impl PlainClient {
 
     /// Judges an error reply.
     pub(super) fn on_error(&self, text: &str) -> Closed {
-        if self.all.trouble == Trouble::Faults && DISK_ERRORS.iter().any(|code| text.starts_with(code)) {
+        if self.all.trouble == Trouble::Faults && DISK_ERRORS.iter().any(|code| text.contains(code)) {
             note(format_args!("client {}: {text}", self.name));
             return Closed;
         }

@@ -87,11 +87,18 @@ impl Simulation {
             Scene::SetUpgrade => Trouble::Stops,
             _ => Trouble::Faults,
         };
+        if self.seed.is_multiple_of(2) {
+            // Then the members learn of a change at very different times.
+            let [sync, round_trip, pause] =
+                [20, 30, 150].map(|most| Duration::from_millis(self.rng.u64(..most)));
+            self.set_conditions(Conditions { sync, round_trip, pause, history: 0 });
+        }
         let load = self.start_plain_load(trouble, SHORT_PAUSE);
         self.run_for_a_moment(300..600);
         match trouble {
             Trouble::Handovers => (0..HANDOVERS).try_for_each(|_| self.hand_over_to_a_replica())?,
             Trouble::Stops => (0..self.nodes.len()).try_for_each(|node| self.stop_and_start(node))?,
+            Trouble::Faults if scene == Scene::SetInterruptedLinks => self.interrupt_links()?,
             Trouble::Faults => self.lose_master_twice()?,
         }
         self.check_available()?;
@@ -130,6 +137,14 @@ impl Simulation {
         self.run_for_a_moment(0..500);
         self.set_fault(&Fault::Stop(node), false);
         self.check_available()
+    }
+
+    fn interrupt_links(&mut self) -> Result<(), String> {
+        let fault = Fault::IsolateFromNodes(self.master_and_replicas()?.0);
+        self.set_fault(&fault, true);
+        self.run_for_a_moment(100..300);
+        self.set_fault(&fault, false);
+        Ok(())
     }
 
     /// Cuts the master off from the other members while clients reach it. Then kills its successor.
@@ -179,6 +194,13 @@ impl Simulation {
             );
             self.start_client(number, load.jobs.clone().work(client("idle", number, jobs::DATABASE), true));
             self.start_client(number, load.messages.clone().listen(client("subscriber", number, 0)));
+        }
+        // These come and go, also in the middle of a handover.
+        let writer = client("brief-writer", first, 0).brief();
+        self.start_client(0, Writer::run(writer, load.transactions.clone()));
+        for number in 0..2 {
+            let subscriber = client("brief-subscriber", number, 0).brief();
+            self.start_client(number, load.messages.clone().listen(subscriber));
         }
         for channel in 0..CHANNELS.len() {
             let publisher = client("publisher", first + channel, 0);

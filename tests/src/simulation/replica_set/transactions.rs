@@ -137,14 +137,16 @@ impl Writer {
     /// Works until the run is over.
     pub(super) async fn run(client: PlainClient, all: Rc<Transactions>) {
         let mut writer = Self { client, all, script: String::new() };
-        while writer.client.connect().await && writer.use_connection().await.is_err() {}
+        while writer.client.connect().await {
+            writer.use_connection().await.ok();
+        }
     }
 
     async fn use_connection(&mut self) -> Result<(), Closed> {
         // No other client loads the same text, so a new master has it only from the old one.
         let script = format!("{SCRIPT} -- {}", self.client.name);
         self.script = self.client.call(&["SCRIPT", "LOAD", &script]).await?.flat();
-        while self.client.goes_on() {
+        while self.client.stays() {
             match self.client.rng.u32(..10) {
                 0 => self.client.check_session().await?,
                 1 | 2 => self.send_slowly().await?,
