@@ -126,7 +126,7 @@ fn a_slot_ends_before_its_missing_record_and_all_others_are_complete() {
     assert_all_but(&store, "key:7", Some(b'a'));
     assert!(!store.directory().is_log_complete(), "the node must ask the other members first");
     // The epoch is far above the old one, so that fencing tokens, which contain it, are not repeated.
-    assert!(store.log().epoch() > Epoch(1 << 40) && !store.has_abandoned_log());
+    assert!(store.log().epoch() >= Epoch(super::EPOCHS_LEFT_OUT) && !store.has_abandoned_log());
     // The node accepts writes and restarts.
     set(&store, "key:7", "d");
     store.log().write_up_to(store.log().end().lsn).unwrap();
