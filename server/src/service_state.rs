@@ -121,8 +121,8 @@ impl Arrivals {
     /// Lets sessions run in this epoch. Subscribers of earlier ones come too late from now on.
     pub fn open(&self, epoch: Epoch) {
         let mut awaited = self.awaited.lock();
-        awaited.epoch.take_if(|awaited| *awaited < epoch);
-        self.open_epoch.fetch_max(epoch.0 + 1, Ordering::AcqRel);
+        awaited.epoch = None;
+        self.open_epoch.store(epoch.0 + 1, Ordering::Release);
         self.changed.notify_waiters();
     }
 }

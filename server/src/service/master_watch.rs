@@ -38,7 +38,12 @@ const CHECK_PERIOD_MS: u64 = 100;
 pub async fn watch_master(node: Arc<Node>) {
     let Some(set) = node.replica_set() else { return };
     let mut views = set.view_changes();
-    let mut watch = Watch { node: node.clone(), lacking_since_ms: None, briefing: JoinSet::new() };
+    let mut watch = Watch {
+        node: node.clone(),
+        lacking_since_ms: None,
+        briefing: JoinSet::new(),
+        opening: JoinSet::new(),
+    };
     loop {
         watch.follow(&set.view());
         let is_waiting = node.service.course.borrow().way == Way::Waiting;
@@ -56,6 +61,8 @@ struct Watch {
     lacking_since_ms: Option<u64>,
     /// Tells the successor of the last handover what to wait for.
     briefing: JoinSet<()>,
+    /// Waits for the sessions of the last master.
+    opening: JoinSet<()>,
 }
 
 impl Watch {
@@ -96,7 +103,8 @@ impl Watch {
             _ => {}
         }
         if course.way != before.way {
-            change_way(&node, before.way, course.way, shard);
+            self.opening = JoinSet::new();
+            change_way(&node, before.way, course.way, shard, &mut self.opening);
         }
     }
 
@@ -125,7 +133,7 @@ impl Watch {
     }
 }
 
-fn change_way(node: &Arc<Node>, before: Way, way: Way, shard: &ShardRoute) {
+fn change_way(node: &Arc<Node>, before: Way, way: Way, shard: &ShardRoute, opening: &mut JoinSet<()>) {
     let (arrivals, epoch) = (&node.service.arrivals, shard.epoch);
     match (before, way) {
         (Way::Closed(_), Way::Closed(_)) => return,
@@ -141,7 +149,7 @@ fn change_way(node: &Arc<Node>, before: Way, way: Way, shard: &ShardRoute) {
         (Way::To(predecessor, _), _)
             if predecessor != shard.master && !sabotage::is_on(Switch::ArrivalsNotAwaited) =>
         {
-            platform::spawn(open_after_arrivals(node.clone(), epoch));
+            platform::spawn_in(opening, open_after_arrivals(node.clone(), epoch));
         }
         _ => arrivals.open(epoch),
     }
