@@ -90,6 +90,11 @@ impl Client {
         self.node.config.snapshot().sentinel_auth && !self.session.login.is_authenticated
     }
 
+    /// Whether it has a subscription.
+    pub fn is_subscribed(&self) -> bool {
+        self.subscriptions.count() > 0
+    }
+
     /// Runs a request.
     ///
     /// # Errors
@@ -110,7 +115,7 @@ impl Client {
         if self.node.config.snapshot().sentinel_auth && !matches!(&*name, b"auth" | b"hello" | b"quit") {
             self.demand_login()?;
         }
-        let only_listens = self.subscriptions.count() > 0 && !reply.is_resp3();
+        let only_listens = self.is_subscribed() && !reply.is_resp3();
         match (&*name, &arguments[1..]) {
             (b"quit", _) => {
                 reply.ok();
@@ -377,7 +382,7 @@ impl Client {
 
     /// Writes the events that the client has subscribed to. A subscriber that has lost its login is closed.
     pub fn tell(&mut self, events: impl FnOnce() -> Vec<Event>, reply: &mut ReplyWriter<'_>) -> After {
-        if self.subscriptions.count() == 0 {
+        if !self.is_subscribed() {
             return After::Continue;
         }
         if !self.session.follow_users(&self.node.users) || self.lacks_login() {

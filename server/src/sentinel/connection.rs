@@ -27,6 +27,10 @@ const READ_BYTES: usize = 512;
 /// A client that has not taken a reply after this time is disconnected.
 const WRITE_MS_MAX: u64 = 5000;
 
+/// Subscribers hear of a new master this much later than the questions that have waited for it. ioredis gives
+/// up for good if `+switch-master` arrives while it asks for the master.
+const SWITCH_DELAY_MS: u64 = 500;
+
 /// Serves a client until it disconnects or breaks a limit, or until this member hears no majority.
 ///
 /// # Errors
@@ -61,6 +65,9 @@ pub async fn serve(
         }
         let mut after = After::Continue;
         if newest.standing == Standing::Current && !Arc::ptr_eq(&newest, &known) {
+            if client.is_subscribed() && newest.epoch != known.epoch {
+                platform::sleep_ms(SWITCH_DELAY_MS).await;
+            }
             after = client.tell(|| newest.events_since(&known), &mut reply);
             known = newest;
         } else if let Some(outcome) = run_next(&mut client, &mut parser, &mut unread, &mut reply).await {

@@ -122,7 +122,7 @@ fn protected_mode_keeps_other_machines_off_the_sentinel_port() {
 }
 
 #[test]
-fn the_sentinel_port_speaks_tls_if_the_member_announces_tls() {
+fn the_sentinel_port_speaks_only_tls_if_the_member_has_a_tls_port() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     make_certificates(directory.path());
     let mut set = ReplicaSet::stopped(SUITE, "sentinel-tls", 1, &["--tls-port", &free_port().to_string()]);
@@ -130,10 +130,6 @@ fn the_sentinel_port_speaks_tls_if_the_member_announces_tls() {
         let path = directory.path().join(name).display().to_string();
         set.nodes[0].add_options(&[&format!("--tls-{option}-file"), &path]);
     }
-    set.restart_all();
-    assert!(sentinel(&set, 0).call(&["PING"]).is_pong());
-    set.kill9(0);
-    set.nodes[0].add_options(&["--tls-cluster", "yes"]);
     set.restart_all();
     let port = set.sentinel_address(0).port().to_string();
     set.wait_until("an answer under TLS", PATIENCE, || {
