@@ -34,6 +34,8 @@ pub mod network;
 pub mod cluster;
 /// Replica sets of real processes.
 pub mod replica_set;
+/// A TCP balancer that knows no roles.
+pub mod balancer;
 /// Certificates for tests of TLS.
 pub mod certificates;
 /// Asks web servers, with curl.

@@ -18,9 +18,18 @@ mod locks;
 /// What web servers keep: caches, sessions, counted requests.
 #[path = "applications/web.rs"]
 mod web;
+/// Queues of jobs on a replica set.
+#[path = "applications/replica_set.rs"]
+mod replica_set;
+/// Client libraries that ask Sentinels for the master.
+#[path = "applications/sentinel_clients.rs"]
+mod sentinel_clients;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_holdfast-under-test");
 const TARGET: &str = env!("CARGO_TARGET_TMPDIR");
+const SUITE: holdfast_tests::cluster::Suite =
+    holdfast_tests::cluster::Suite { binary: BINARY, target: TARGET, name: "applications" };
+const NODE_REDIS: &str = "redis@5.12.5";
 const PYTHON_PACKAGES: [&str; 8] = [
     "celery[redis]==5.7.0",
     "redis==6.4.0",

@@ -167,6 +167,52 @@ fn compose(podman: &Podman) {
     });
 }
 
+/// The compose file of a replica set: a member that is not the master leads to it, and names it as a
+/// Sentinel.
+fn compose_replica_set(podman: &Podman) {
+    let port = ports::free_port();
+    let up = format!(
+        "HOLDFAST_SERVICE_PORT={port} podman-compose --project-name set --file configs/container/replica-set.yaml up --detach"
+    );
+    podman.run(&up.split(' ').collect::<Vec<_>>());
+    let code = podman.run(&["podman", "wait", "set_create_1"]);
+    assert_eq!(code, "0", "{}", podman.run(&["podman", "logs", "set_create_1"]));
+    wait_for_keys(&[([127, 0, 0, 1], port).into()], &[], "SET before:# kept", "OK");
+    let status = ["--env=HOLDFAST_PASSWORD", "set_b_1", "holdfast", "status", "--host=redis"];
+    podman.run(&[&["podman", "exec"], &status[..]].concat());
+    podman.run(&["podman", "rm", "--force", "--time", "0", "set_a_1"]);
+    let other = podman.addresses(&["set_b_1".to_owned()])[0].ip();
+    wait_for_keys(&[(other, 6379).into()], &[], "GET before:#", "kept");
+    let mut sentinel = Client::connect(SocketAddr::new(other, 26379)).expect("a connection");
+    let named = sentinel.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "main"]).flat();
+    assert!(["b 6379", "c 6379"].contains(&&*named), "{named}");
+}
+
+/// With `replicaSet` the chart has one service over three members.
+fn chart_of_replica_set(podman: &Podman, helm: &str) {
+    let objects = chart(podman, helm, "--is-upgrade=false", "replicaSet=main");
+    // The last service is the clients'.
+    let of_kind =
+        |kind: &str| objects.iter().rfind(|object| object["kind"] == kind).expect("it is in the chart");
+    let (service, members) = (&of_kind("Service")["spec"], &of_kind("StatefulSet")["spec"]);
+    assert_eq!(
+        service["ports"],
+        json!([{"name": "redis", "port": 6379}, {"name": "sentinel", "port": 26379}])
+    );
+    assert_eq!(
+        (&service["selector"], &members["replicas"]),
+        (&members["selector"]["matchLabels"], &json!(3))
+    );
+    let container = &members["template"]["spec"]["containers"][0];
+    assert_eq!(container["readinessProbe"]["httpGet"]["path"], "/readyz");
+    assert!(container["lifecycle"]["preStop"]["sleep"]["seconds"].as_u64() > Some(0));
+    let config = of_kind("ConfigMap")["data"]["holdfast.conf"].as_str().expect("a file");
+    assert!(config.contains("\nreplica-set \"main\"\nservice-port 6379\nsentinel-port 26379\n"), "{config}");
+    assert!(of_kind("NetworkPolicy").to_string().contains(r#"{"port":6379},{"port":26379}"#));
+    let create = container_of(of_kind("Job"), &[]).join(" ");
+    assert!(create.matches(":7000").count() == 3 && !create.contains("--replicas"), "{create}");
+}
+
 /// The objects of the chart, for the release `shop` in the namespace `default`.
 fn chart(podman: &Podman, helm: &str, option: &str, values: &str) -> Vec<Value> {
     let values = format!("--set=image=localhost/holdfast,{values}");
@@ -308,6 +354,9 @@ fn all_containers_are_replaced_at_once_and_serve_their_data_at_new_addresses() {
     podman.run(&["podman", "rm", "--volumes", &unstarted]);
     notices::assert_complete(&copy);
     chart(&podman, &helm, "--is-upgrade=false", "replicas=2");
+    chart_of_replica_set(&podman, &helm);
+    compose_replica_set(&podman);
+    podman.remove_all();
     compose(&podman);
     podman.remove_all();
     pods(&podman, &helm);

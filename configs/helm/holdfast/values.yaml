@@ -5,7 +5,12 @@ image: ""
 # upgrade or a new installation replaced would lock the nodes out of each other.
 secret: holdfast
 
-# masters x (1 + replicas) pods. The cluster is made at the installation. Raising the numbers later only starts empty pods. They are
+# With a name, the chart makes a replica set instead of a cluster: `members` pods that look like one Redis. Clients use port 6379 of the
+# service, or ask its port 26379 as a Sentinel for this name. It needs Kubernetes 1.30. Choose before the installation.
+replicaSet: ""
+members: 3
+
+# A cluster has masters x (1 + replicas) pods. It is made at the installation. Raising the numbers later only starts empty pods. They are
 # not ready until `holdfast cluster add`. Before you lower them, drain and remove the last pods.
 masters: 3
 replicas: 1
@@ -26,7 +31,7 @@ config: |
   io-threads 2
   wal-retain-size 1gb
 
-# A Secret of type kubernetes.io/tls. With it port 7000 speaks only TLS, and clients are sent there by host name. The certificate needs
+# A Secret of type kubernetes.io/tls. With it clients can speak only TLS, and are sent to pods by host name. The certificate needs
 # the names RELEASE.NAMESPACE.svc and *.RELEASE-nodes.NAMESPACE.svc. Choose before the installation.
 tlsSecret: ""
 # The key in that Secret with the certificate's authority, for the chart's jobs; "" for a public authority.

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
 
@@ -14,10 +14,12 @@ use holdfast_tests::process::Node;
 use holdfast_tests::skip::skip_test;
 use tempfile::TempDir;
 
-use crate::{BINARY, NODE_PACKAGES, PYTHON_PACKAGES, TARGET, ledger};
+use crate::{BINARY, NODE_PACKAGES, NODE_REDIS, PYTHON_PACKAGES, TARGET, ledger};
 
 /// Programs that hang end after so many seconds. So none outlives a killed test for long.
 const PATIENCE_S: &str = "120";
+/// The same for programs that run until the test stops them.
+const STEADY_PATIENCE_S: &str = "900";
 
 /// An application and its servers. When its test fails, the logs are printed.
 pub struct Application {
@@ -48,6 +50,22 @@ impl Application {
             return None;
         }
         Some(Self::new("ruby".into(), Vec::new()))
+    }
+
+    /// The same on Node.js with node-redis.
+    pub fn with_node_redis() -> Option<Self> {
+        let modules = node_modules_with("node-redis", TARGET, &[NODE_REDIS]).map_err(skip_test).ok()?;
+        Some(Self::new("node".into(), vec![("NODE_PATH", modules.into())]))
+    }
+
+    /// The same in PHP, with the packages of the system.
+    pub fn in_php() -> Option<Self> {
+        let found = Command::new("php").args(["-r", "require 'Predis/Autoloader.php';"]).output();
+        if !found.is_ok_and(|output| output.status.success()) {
+            skip_test("Predis is missing: install php-cli and php-predis");
+            return None;
+        }
+        Some(Self::new("php".into(), Vec::new()))
     }
 
     fn new(interpreter: PathBuf, mut environment: Vec<(&'static str, OsString)>) -> Self {
@@ -118,22 +136,49 @@ impl Application {
 
     /// Asserts that the application has done its jobs as it should: see [`ledger::judge`].
     pub fn judge_jobs(&self, lost_max: usize) {
-        let ledger = std::fs::read_to_string(self.directory.path().join("ledger"));
-        ledger::judge(&ledger.expect("the application has noted its jobs"), lost_max);
+        ledger::judge(&self.ledger(), lost_max);
+    }
+
+    /// The complete lines that the application has noted so far.
+    pub fn ledger(&self) -> String {
+        let mut text = match std::fs::read_to_string(self.directory.path().join("ledger")) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
+            read => read.expect("the ledger can be read"),
+        };
+        text.truncate(text.rfind('\n').map_or(0, |at| at + 1));
+        text
+    }
+
+    /// Gives its programs this variable.
+    pub fn set_variable(&mut self, name: &'static str, value: impl ToString) {
+        self.environment.push((name, value.to_string().into()));
+    }
+
+    /// Starts a program of `tests/clients/replica_set`, which runs until it is stopped.
+    pub fn start_steady(&self, words: &[&str]) -> Steady {
+        let mut command = self.command_for(STEADY_PATIENCE_S, words);
+        command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/clients/replica_set"));
+        Steady(
+            command.stdin(Stdio::null()).stdout(self.log()).spawn().expect("timeout (coreutils) can be run"),
+        )
     }
 
     fn command(&self, words: &[&str]) -> Command {
+        self.command_for(PATIENCE_S, words)
+    }
+
+    fn command_for(&self, patience_s: &str, words: &[&str]) -> Command {
         let ports: Vec<String> = self.ports.iter().map(u16::to_string).collect();
         let mut command = Command::new("timeout");
         command
             // Without this, Ctrl-C would not reach the program.
             .arg("--foreground")
-            .arg(PATIENCE_S)
+            .args(["--kill-after=10", patience_s])
             .arg(&self.interpreter)
             .args(words)
             .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/clients"))
-            .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .env("PORTS", ports.join(" "))
+            .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .stderr(self.log());
         command
     }
@@ -141,6 +186,30 @@ impl Application {
     fn log(&self) -> File {
         let log = File::options().create(true).append(true).open(self.directory.path().join("log"));
         log.expect("the temporary directory can be written")
+    }
+}
+
+/// A program that runs until this is dropped.
+pub struct Steady(Child);
+
+impl Steady {
+    /// Whether it has ended.
+    pub fn has_ended(&mut self) -> bool {
+        self.0.try_wait().expect("a child can be asked").is_some()
+    }
+
+    /// Asks it to end, so that several programs can end at the same time.
+    pub fn ask_to_end(&mut self) {
+        if !self.has_ended() {
+            Command::new("kill").arg(self.0.id().to_string()).status().expect("kill can be run");
+        }
+    }
+}
+
+impl Drop for Steady {
+    fn drop(&mut self) {
+        self.ask_to_end();
+        self.0.wait().expect("a child can be waited for");
     }
 }
 

@@ -9,7 +9,7 @@ app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{- end }}
 
 {{- define "holdfast.pods" -}}
-{{ mul .Values.masters (add1 .Values.replicas) }}
+{{ if .Values.replicaSet }}{{ int .Values.members }}{{ else }}{{ mul .Values.masters (add1 .Values.replicas) }}{{ end }}
 {{- end }}
 
 {{- /* The name under which all pods are found, ready or not. */}}
@@ -35,7 +35,13 @@ app.kubernetes.io/instance: {{ quote .Release.Name }}
 dir /data/node
 metrics-port 9000
 metrics-bind * -::*
+{{- if .Values.replicaSet }}
+replica-set {{ quote .Values.replicaSet }}
+service-port 6379
+sentinel-port 26379
+{{- else }}
 cluster-enabled yes
+{{- end }}
 # When all pods come back with new addresses, they find each other here.
 cluster-seeds {{ include "holdfast.nodes" . }}
 maxmemory {{ if kindIs "float64" .Values.maxmemory }}{{ int64 .Values.maxmemory }}{{ else }}{{ .Values.maxmemory }}{{ end }}

@@ -30,7 +30,9 @@ spec:
             - cluster
             - create
             - --wait=600
+            {{- if not .Values.replicaSet }}
             - --replicas={{ .Values.replicas }}
+            {{- end }}
             {{- range until (include "holdfast.pods" . | int) }}
             - {{ $.Release.Name }}-{{ . }}.{{ include "holdfast.nodes" $ }}:7000
             {{- end }}

@@ -19,7 +19,7 @@ spec:
             matchLabels: {{- include "holdfast.jobs" . | nindent 14 }}
     {{- /* A rule with an empty list would let all in. */}}
     {{- with .Values.networkPolicy.clients }}
-    - ports: [{port: 7000}]
+    - ports: [{port: 7000}{{ if $.Values.replicaSet }}, {port: 6379}, {port: 26379}{{ end }}]
       from: {{ toJson . }}
     {{- end }}
     {{- with .Values.networkPolicy.metrics }}

@@ -68,6 +68,12 @@ spec:
             - {name: redis, containerPort: 7000}
             - {name: bus, containerPort: 17000}
             - {name: metrics, containerPort: 9000}
+          {{- if .Values.replicaSet }}
+            - {name: service, containerPort: 6379}
+            - {name: sentinel, containerPort: 26379}
+          # Kubernetes takes a moment to stop sending new connections to a pod that ends.
+          lifecycle: {preStop: {sleep: {seconds: 5}}}
+          {{- end }}
           # A node is alive while it loads its data or waits for others, however long that takes.
           livenessProbe: {httpGet: {path: /healthz, port: metrics}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
           # The replica of a living master is ready when it could take over.

@@ -21,4 +21,10 @@ metadata:
 spec:
   selector: {{- include "holdfast.selector" . | nindent 4 }}
   ports:
+    {{- if .Values.replicaSet }}
+    # Every member leads to the master, and answers as a Sentinel.
+    - {name: redis, port: 6379}
+    - {name: sentinel, port: 26379}
+    {{- else }}
     - {name: redis, port: 7000}
+    {{- end }}

@@ -1,0 +1,44 @@
+# A replica set on one machine, to try holdfast and to develop against it. It survives the loss of a container, not of the machine.
+# docs/containers.md has the commands. In this network the name "redis" stands for all three members.
+x-member: &member
+  image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.0.0}
+  restart: unless-stopped
+  # A master hands over and takes a checkpoint before it stops.
+  stop_grace_period: 5m
+  read_only: true
+  networks:
+    default:
+      aliases: [redis]
+  environment:
+    HOLDFAST_CLUSTER_SECRET: ${HOLDFAST_SECRET:?make one with openssl rand -hex 32}
+    HOLDFAST_REQUIREPASS: ${HOLDFAST_PASSWORD:?choose a password}
+
+services:
+  a:
+    <<: *member
+    command: server /etc/holdfast/holdfast.conf --replica-set main --service-port 6379 --sentinel-port 26379 --cluster-announce-ip a
+    volumes: ["a:/data"]
+    # For clients on the machine itself, and the page.
+    ports: ["127.0.0.1:${HOLDFAST_SERVICE_PORT:-6379}:6379", "127.0.0.1:${HOLDFAST_PAGE_PORT:-9000}:9000"]
+  b:
+    <<: *member
+    command: server /etc/holdfast/holdfast.conf --replica-set main --service-port 6379 --sentinel-port 26379 --cluster-announce-ip b
+    volumes: ["b:/data"]
+  c:
+    <<: *member
+    command: server /etc/holdfast/holdfast.conf --replica-set main --service-port 6379 --sentinel-port 26379 --cluster-announce-ip c
+    volumes: ["c:/data"]
+  # Forms the replica set at the first start. Later it changes nothing.
+  create:
+    image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.0.0}
+    command: cluster create --wait 120 a:7000 b:7000 c:7000
+    environment:
+      HOLDFAST_PASSWORD: ${HOLDFAST_PASSWORD:?choose a password}
+
+networks:
+  default:
+
+volumes:
+  a:
+  b:
+  c:

@@ -1,0 +1,18 @@
+// ioredis or node-redis, as the argument says, counts on the master that the Sentinels name.
+const { connection, note, pause, sentinels } = require('./steady');
+
+const complain = error => console.error(String(error));
+const connect = {
+  ioredis: () => new (require('ioredis'))({ ...connection, failoverDetector: true }).on('error', complain),
+  'node-redis': () => require('redis')
+    .createSentinel({ name: 'main', sentinelRootNodes: sentinels, nodeClientOptions: { database: connection.db } })
+    .on('error', complain).connect(),
+};
+
+(async () => {
+  const master = await connect[process.argv[2]]();
+  for (;;) {
+    await master.incr('count').then(count => note('counted', count), complain);
+    await pause(100);
+  }
+})();

@@ -1,0 +1,40 @@
+"""What the applications in Python share with their test (suites/applications/replica_set.rs)."""
+import itertools
+import os
+import time
+import traceback
+
+import redis
+
+DATABASE = int(os.environ["DATABASE"])
+URL = f"redis://127.0.0.1:{os.environ['PORTS']}/{DATABASE}"
+# Empty if the application is to use the one address.
+SENTINELS = [(host, int(port)) for host, port in (one.split(":") for one in os.environ["SENTINELS"].split())]
+# What docs/replica-set.md advises against a silent member. Without it, all settings are the defaults.
+HAS_TIMEOUTS = "TIMEOUTS" in os.environ
+TIMEOUTS = {"socket_timeout": 10, "socket_connect_timeout": 2} if HAS_TIMEOUTS else {}
+SENTINEL_TIMEOUTS = {"socket_timeout": 3} if HAS_TIMEOUTS else {}
+LEDGER = os.open(os.environ["LEDGER"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+
+
+def note(event, number):
+    os.write(LEDGER, f"{event} {number}\n".encode())
+
+
+def connect():
+    if SENTINELS:
+        return redis.Sentinel(SENTINELS, sentinel_kwargs=SENTINEL_TIMEOUTS).master_for("main", db=DATABASE, **TIMEOUTS)
+    return redis.Redis.from_url(URL, **TIMEOUTS)
+
+
+def send_steadily(enqueue, may_send=lambda: True):
+    """Sends numbered jobs, each once."""
+    for number in itertools.count():
+        try:
+            if may_send():
+                enqueue(number)
+                note("queued", number)
+        except Exception:
+            traceback.print_exc()
+            note("failed", number)
+        time.sleep(0.2)

@@ -1,0 +1,19 @@
+"""Celery on a replica set. As a program it sends tasks; the worker imports it."""
+from celery import Celery
+
+from steady import DATABASE, SENTINEL_TIMEOUTS, SENTINELS, TIMEOUTS, URL, connect, note, send_steadily
+
+app = Celery("with_celery", broker=";".join(f"sentinel://{host}:{port}/{DATABASE}" for host, port in SENTINELS) or URL)
+by_sentinel = {"master_name": "main", "sentinel_kwargs": SENTINEL_TIMEOUTS} if SENTINELS else {}
+app.conf.broker_transport_options = {**by_sentinel, **TIMEOUTS}
+
+
+@app.task(name="numbered")
+def numbered(number):
+    note("began", number)
+
+
+if __name__ == "__main__":
+    # The worker needs three round trips for a task, and the sender one. The queue must not grow without end.
+    server = connect()
+    send_steadily(numbered.delay, may_send=lambda: server.llen("celery") < 2)
