@@ -3,7 +3,7 @@ const { connection, note, pause, sentinels } = require('./steady');
 
 const complain = error => console.error(String(error));
 const connect = {
-  ioredis: () => new (require('ioredis'))({ ...connection, failoverDetector: true }).on('error', complain),
+  ioredis: () => new (require('ioredis'))(connection).on('error', complain),
   'node-redis': () => require('redis')
     .createSentinel({ name: 'main', sentinelRootNodes: sentinels, nodeClientOptions: { database: connection.db } })
     .on('error', complain).connect(),

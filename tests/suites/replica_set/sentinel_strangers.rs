@@ -1,5 +1,5 @@
-//! `sentinel-port` needs no password, so strangers reach it. They must get nothing but addresses, and must not
-//! hurt the node.
+//! `sentinel-port` needs no password, so strangers reach it. They must get nothing but addresses, and must
+//! not hurt the node.
 
 use std::io::Write;
 use std::net::TcpStream;
