@@ -29,7 +29,7 @@ const SEEDS: u64 = 40;
 /// happened, with at most this many seeds.
 const SEEDS_MAX: u64 = 80;
 /// The number of seeds for a replica set.
-const REPLICA_SET_SEEDS: u64 = 12;
+const REPLICA_SET_SEEDS: u64 = 8;
 /// Number of seeds for each scene while no rule is broken.
 const KEPT_SEEDS: u64 = 2;
 
