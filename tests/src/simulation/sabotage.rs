@@ -76,7 +76,7 @@ pub const ALL: [Sabotage; 52] = [
     broken(Switch::NeededImagesDeleted, Scene::ArchivedFailover, 12, Finding::Archive),
     broken(Switch::AckBeforeReplica, Scene::SetFailovers, 6, Finding::Transactions),
     broken(Switch::ServiceReadsOnReplica, Scene::SetHandovers, 6, Finding::ErrorReply),
-    broken(Switch::RepliesLeftBehind, Scene::SetHandovers, 12, Finding::Session),
+    broken(Switch::RepliesLeftBehind, Scene::SetHandovers, 24, Finding::Closed),
     broken(Switch::WatchForgottenInMove, Scene::SetHandovers, 6, Finding::Transactions),
     broken(Switch::ArrivalsNotAwaited, Scene::SetHandovers, 6, Finding::Subscriber),
     broken(Switch::SilentLinkKept, Scene::SetInterruptedLinks, 3, Finding::WritesHang),
