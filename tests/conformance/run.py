@@ -3,11 +3,13 @@
 
 Prints for each file how many tests passed, failed and were left out.
 
-    python3 tests/conformance/run.py [--binary target/release/holdfast] [--sources DIR] [--external | --cluster-mode] [--reasons] [FILE …]
+    python3 tests/conformance/run.py [--binary target/release/holdfast] [--sources DIR] [--external | --cluster-mode | --forwarded]
+                                     [--reasons] [FILE …]
 
 The suite starts nodes as if they were redis-server. With --external all files run against one node, by way of the suite's
-`--host`, and with --cluster-mode against a cluster of one node. In these two cases the suite leaves out tests that need
-several servers, or settings at a server's start.
+`--host`, with --cluster-mode against a cluster of one node, and with --forwarded against the service port of a replica, which
+forwards them to the master of its replica set. In these three cases the suite leaves out tests that need several servers, or
+settings at a server's start.
 
 The sources are Debian's (`apt-get source redis`, with deb-src in apt's sources). Without --sources they are fetched into the
 target directory. Never commit them. skipped.txt says why tests are left out, and --reasons prints each of them with its
@@ -15,6 +17,7 @@ reason. One without a reason counts as failed. When a test aborts its file, the 
 without it.
 """
 import argparse
+import contextlib
 import os
 import pathlib
 import queue
@@ -164,45 +167,64 @@ def workplace(redis, binary, reasons):
 
 
 def free_port():
-    """A free port. The cluster's port, 10000 above it, is free, too."""
+    """A free port. The cluster's port, 10000 above it, is free, too. Linux gives neither to a client."""
     while True:
+        port = random.randrange(20_000, 22_700)
         with socket.socket() as probe, socket.socket() as bus:
-            probe.bind(("127.0.0.1", 0))
-            port = probe.getsockname()[1]
-            if port < 55000 and bus.connect_ex(("127.0.0.1", port + 10000)) != 0:
+            if probe.connect_ex(("127.0.0.1", port)) != 0 and bus.connect_ex(("127.0.0.1", port + 10000)) != 0:
                 return port
 
 
 class Node:
-    def __init__(self, binary, in_cluster):
+    def __init__(self, binary, options=()):
         self.port = free_port()
         self.directory = tempfile.mkdtemp(prefix="conformance-")
         words = [binary, "server", "--port", str(self.port), "--bind", "127.0.0.1", "--dir", self.directory]
         # Some tests expect that commands of different clients run in the order in which they were sent.
-        words += ["--io-threads", "1", "--enable-debug-command", "local"]
-        words += ["--cluster-enabled", "yes"] if in_cluster else []
+        words += ["--io-threads", "1", "--enable-debug-command", "local", *options]
         self.process = subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        self.wait("PING", "+PONG")
-        if in_cluster:
-            self.wait("CLUSTER ADDSLOTSRANGE 0 16383", "+OK")
-            self.wait("SET x y", "+OK")
 
-    def wait(self, request, reply):
-        deadline = time.monotonic() + 60
-        while time.monotonic() < deadline:
-            with socket.socket() as client:
-                if client.connect_ex(("127.0.0.1", self.port)) == 0:
-                    client.sendall(request.encode() + b"\r\n")
-                    if client.recv(1024).startswith(reply.encode()):
-                        return
-            time.sleep(0.05)
-        self.stop()
-        raise SystemExit(f"the node does not answer {request}")
+    def __enter__(self):
+        return self
 
-    def stop(self):
+    def __exit__(self, *_):
         self.process.kill()
         self.process.wait()
         shutil.rmtree(self.directory, ignore_errors=True)
+
+
+def wait(port, request, expected):
+    """Repeats a request until its reply has the expected text, and returns that reply."""
+    deadline = time.monotonic() + 60
+    while time.monotonic() < deadline:
+        with socket.socket() as client:
+            if client.connect_ex(("127.0.0.1", port)) == 0:
+                client.sendall(request.encode() + b"\r\n")
+                if expected in (reply := client.recv(65536).decode()):
+                    return reply
+        time.sleep(0.05)
+    raise SystemExit(f"the node does not answer {request}")
+
+
+def start_nodes(arguments, nodes):
+    """The port for the suite's clients, or None if the suite starts its own servers. The nodes end with `nodes`."""
+    start = lambda *options: nodes.enter_context(Node(arguments.binary, options)).port
+    if arguments.external:
+        port = start()
+    elif arguments.cluster_mode:
+        port = start("--cluster-enabled", "yes")
+        wait(port, "CLUSTER ADDSLOTSRANGE 0 16383", "+OK")
+    elif arguments.forwarded:
+        port = free_port()
+        master, replica = start("--replica-set", "main"), start("--replica-set", "main", "--service-port", str(port))
+        wait(master, "CLUSTER ADDSLOTSRANGE 0 16383", "+OK")
+        wait(replica, f"CLUSTER MEET 127.0.0.1 {master}", "+OK")
+        wait(replica, "CLUSTER REPLICATE " + wait(master, "CLUSTER MYID", "$40").split()[1], "+OK")
+        wait(master, "INFO replication", "in_sync=1")
+    else:
+        return None
+    wait(port, "EXISTS x", ":0")
+    return port
 
 
 def output_of(words, place):
@@ -235,8 +257,8 @@ def output_of(words, place):
 
 def run_once(place, arguments, file, skips):
     """The output of the suite, and the test that aborted it, if there is one."""
-    node = Node(arguments.binary, arguments.cluster_mode) if arguments.external or arguments.cluster_mode else None
-    with tempfile.NamedTemporaryFile("w", suffix=".skip") as names:
+    with contextlib.ExitStack() as nodes, tempfile.NamedTemporaryFile("w", suffix=".skip") as names:
+        port = start_nodes(arguments, nodes)
         names.write("\n".join(skips) + "\n")
         names.flush()
         words = ["tclsh", "tests/test_helper.tcl", "--single", f"unit/{file}"]
@@ -244,13 +266,9 @@ def run_once(place, arguments, file, skips):
         words += ["--ignore-encoding", "--clients", "1", "--skipfile", names.name]
         # Several of these may run. Neither these ports nor those of the log streams, 10000 above, are ports of clients.
         words += ["--baseport", str(random.randrange(12_000, 20_000))]
-        words += ["--host", "127.0.0.1", "--port", str(node.port)] if node else []
+        words += ["--host", "127.0.0.1", "--port", str(port)] if port else []
         words += ["--cluster-mode"] if arguments.cluster_mode else []
-        try:
-            output = output_of(words, place)
-        finally:
-            if node:
-                node.stop()
+        output = output_of(words, place)
     broken = None
     if "[exception]" in output:
         why = output.split("[exception]: ")[1].splitlines()[0].replace("Executing test client: ", "")
@@ -268,8 +286,9 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--binary", default=str(ROOT / "target/release/holdfast"))
     parser.add_argument("--sources")
-    parser.add_argument("--cluster-mode", action="store_true")
-    parser.add_argument("--external", action="store_true")
+    modes = parser.add_mutually_exclusive_group()
+    for mode in ["--external", "--cluster-mode", "--forwarded"]:
+        modes.add_argument(mode, action="store_true")
     parser.add_argument("--reasons", action="store_true")
     parser.add_argument("files", nargs="*", default=FILES)
     arguments = parser.parse_args()
