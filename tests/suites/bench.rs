@@ -67,13 +67,14 @@ fn the_cost_of_replicated_writes_is_measured_beside_redis_with_wait() {
     assert_rows(&text, &[&peer.to_string(), &format!("{peer}, WAIT 1 after each SET")]);
 }
 
-/// Every section, in four parts that run side by side. Most of the time they wait for redis-server, which
+/// Every section, in parts that run side by side. Most of the time they wait for redis-server, which
 /// takes two seconds until it serves as a cluster node.
-const PARTS: [&[&str]; 4] = [
+const PARTS: [&[&str]; 5] = [
     &["single", "pipelined", "workers", "always", "always-open", "always-reads"],
     &["in-sync", "memory", "large", "restart", "checkpoint", "replica"],
     &["small", "growth", "idle", "applications", "partitioned", "import"],
     &["front"],
+    &["replica-set"],
 ];
 
 fn sections_run(part: usize) {
@@ -82,8 +83,9 @@ fn sections_run(part: usize) {
     let names = PARTS[part].join(",");
     let options = ["--section", &names, "--scale", "0.002", "--docs", docs.to_str().unwrap()];
     // The other rows of `front` wait for minutes, or have a timeout that is too short for a busy machine.
-    let rows = ["--peer", "redis", "--rows", "loss,writes,memory,empty,start,reshard,blpop"];
-    let Some(text) = bench(&[&options[..], &rows].concat()) else { return };
+    let rows = ["--rows", "loss,writes,memory,empty,start,reshard,blpop"];
+    let rows = if names == "front" { &rows[..] } else { &[] };
+    let Some(text) = bench(&[&options[..], &["--peer", "redis"], rows].concat()) else { return };
     assert!(text.contains(" rows: ") && !text.contains("not measured"), "{text}");
     let document = std::fs::read_to_string(docs.join("performance.md")).unwrap();
     assert!(document.contains(text.trim_end()), "{document}");
@@ -115,6 +117,12 @@ fn sections_of_collections_and_connections_run_at_a_tiny_size() {
 #[ignore = "takes long: .ci/long runs it"]
 fn the_front_table_is_measured_at_a_tiny_size() {
     sections_run(3);
+}
+
+#[test]
+#[ignore = "takes long: .ci/long runs it"]
+fn a_replica_set_is_measured_at_a_tiny_size() {
+    sections_run(4);
 }
 
 #[test]

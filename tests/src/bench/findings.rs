@@ -83,6 +83,19 @@ impl Finding {
         Self { work: work.to_owned(), measured, goal, verdict: Verdict::of(bound.holds(spread.median)) }
     }
 
+    /// Judges the largest of these figures.
+    pub fn of_largest(work: &str, figures: &[f64], unit: &str, at_most: f64) -> Self {
+        let Spread { smallest, median, largest } = Spread::of(figures.to_vec()).expect("there is a figure");
+        let range = if figures.len() > 1 { format!(" ({smallest:.2}..{largest:.2})") } else { String::new() };
+        let (measured, bound) = (format!("{median:.2}{unit}{range}"), Bound::AtMost(at_most));
+        Self {
+            work: work.to_owned(),
+            measured,
+            goal: bound.text(unit),
+            verdict: Verdict::of(bound.holds(largest)),
+        }
+    }
+
     /// A row without a goal.
     pub fn reported(work: &str, measured: String) -> Self {
         Self { work: work.to_owned(), measured, goal: "report".to_owned(), verdict: Verdict::Reported }

@@ -56,7 +56,7 @@ pub struct Options {
     /// Measure only these sections of --all, separated by commas, and print the report
     #[arg(long, value_delimiter = ',')]
     pub section: Vec<String>,
-    /// Measure only these rows of the section front, separated by commas
+    /// Measure only these rows of the section front or replica-set, separated by commas
     #[arg(long, value_delimiter = ',')]
     pub rows: Vec<String>,
     /// Directory of performance.md; --all writes there (default: docs), --section only when this option is

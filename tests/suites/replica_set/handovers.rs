@@ -1,7 +1,7 @@
 //! A planned failover is invisible: connections move to the new master with all that they have.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use holdfast_tests::client::{Client, Reply};
 use holdfast_tests::cluster::PATIENCE;
@@ -198,37 +198,4 @@ fn a_member_that_stops_answers_every_request_that_has_run() {
         set.wait_until_settled();
     }
     set.assert_no_errors_logged();
-}
-
-/// Prints the figures of docs/replica-set.md. Use an optimised build.
-#[test]
-#[ignore = "a measurement"]
-fn longest_wait_and_memory_of_a_thousand_connections() {
-    let set = ReplicaSet::formed(SUITE, "thousand", &[]);
-    let resident_kib = || set.nodes[0].resident_kib() + set.nodes[1].resident_kib();
-    let before_kib = resident_kib();
-    let mut clients: Vec<Client> = (0..1000).map(|_| set.service_client(1)).collect();
-    clients.iter_mut().for_each(|client| dialogue(client, &[("SET k v", "OK")]));
-    println!(
-        "an idle forwarded connection: {:.1} KB on both nodes",
-        (resident_kib() - before_kib) as f64 / 1000.0
-    );
-    let mut clients: Vec<Client> = (0..1000).map(|number| set.service_client(number % 3)).collect();
-    for round in 1..=6 {
-        let mut longest = Duration::ZERO;
-        std::thread::scope(|scope| {
-            let handover = scope.spawn(|| set.hand_over_to(round % 3));
-            // One more round after its end.
-            let mut rounds_left = 2;
-            while rounds_left > 0 {
-                let began = Instant::now();
-                clients.iter_mut().for_each(|client| send(client, "SET k v"));
-                clients.iter_mut().for_each(|client| assert!(client.read().unwrap().is_ok()));
-                longest = longest.max(began.elapsed());
-                rounds_left -= usize::from(handover.is_finished());
-            }
-        });
-        println!("handover {round}: all of 1,000 clients had their reply within {longest:?}");
-        set.wait_until_settled();
-    }
 }

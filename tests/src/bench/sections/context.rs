@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 
 use crate::load_generator::{self, Class, Outcome, Pace, Request, Template, Until};
 use crate::machine::{CoreChoice, Cores};
@@ -64,6 +64,19 @@ impl<'a> SectionContext<'a> {
     /// Number of pairs of runs.
     pub fn rounds(&self) -> usize {
         usize::from(self.options.rounds)
+    }
+
+    /// Those of a section's rows that `--rows` names, or all.
+    ///
+    /// # Errors
+    /// When it names a row that the section does not have.
+    pub fn chosen_rows<T: Copy>(&self, rows: &[(&'static str, T)]) -> Result<Vec<(&'static str, T)>> {
+        let (asked, known) = (&self.options.rows, rows.iter().map(|(name, _)| *name).collect::<Vec<_>>());
+        if let Some(unknown) = asked.iter().find(|name| !known.contains(&name.as_str())) {
+            bail!("--rows {unknown}: there is no such row; there are {}", known.join(", "));
+        }
+        let is_asked = |name: &str| asked.is_empty() || asked.iter().any(|asked| asked == name);
+        Ok(rows.iter().copied().filter(|(name, _)| is_asked(name)).collect())
     }
 
     /// Starts a server.

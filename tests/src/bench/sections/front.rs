@@ -9,7 +9,7 @@ mod failures;
 /// Rows about speed and memory.
 mod costs;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 
 use super::context::SectionContext;
 use crate::findings::Findings;
@@ -39,17 +39,11 @@ const ROWS: &[(&str, Measure)] = &[
 /// # Errors
 /// When `--rows` has an unknown name.
 pub fn table(context: &SectionContext<'_>) -> Result<Findings> {
-    let (asked, known) = (&context.options.rows, ROWS.iter().map(|(name, _)| *name).collect::<Vec<_>>());
-    if let Some(unknown) = asked.iter().find(|name| !known.contains(&name.as_str())) {
-        bail!("--rows {unknown}: there is no such row; there are {}", known.join(", "));
-    }
-    let mut table = Table::new();
-    for (name, measure) in ROWS {
-        if asked.is_empty() || asked.iter().any(|asked| asked == name) {
-            context.announce(&format!("row {name}"));
-            if let Err(error) = measure(context, &mut table) {
-                table.add_failure(name, &error);
-            }
+    let (rows, mut table) = (context.chosen_rows(ROWS)?, Table::new());
+    for (name, measure) in rows {
+        context.announce(&format!("row {name}"));
+        if let Err(error) = measure(context, &mut table) {
+            table.add_failure(name, &error);
         }
     }
     let mut findings = table.into_findings();

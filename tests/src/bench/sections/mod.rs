@@ -33,6 +33,8 @@ mod masters;
 mod partitioned;
 /// The ways in from a running peer.
 mod import;
+/// A replica set: failures, forwarding, job queues.
+mod replica_set;
 /// The table on README's front page.
 mod front;
 
@@ -87,6 +89,7 @@ pub const SECTIONS: &[Section] = &[
         run: partitioned::sorted_sets,
     },
     Section { name: "import", title: "Moving in", run: import::ways_in },
+    Section { name: "replica-set", title: "A replica set", run: replica_set::rows },
     Section { name: "front", title: "README's table", run: front::table },
 ];
 
