@@ -1,7 +1,7 @@
 //! Clients that behave badly: they ask for more than they read, stop reading, disconnect in the middle, stay
 //! silent, or send numbers at the ends of their ranges. An honest client beside them gets its answers, and
-//! the node's memory stays bounded. Each case is tried on redis-server, too, where it is installed, with the
-//! same expectations.
+//! the node's memory stays bounded. Most cases are tried with the same expectations on a lone node, through
+//! the service port of a replica, and on redis-server, where it is installed.
 
 /// The servers on which each case is tried.
 #[path = "hostile_clients/servers.rs"]

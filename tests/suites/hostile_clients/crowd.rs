@@ -4,9 +4,10 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
 use holdfast_tests::client::encode;
+use holdfast_tests::long_run::is_long_run;
 
 use super::extreme_numbers::{EXTREMES, GRAMMAR};
-use super::servers::{Server, pipeline, servers};
+use super::servers::{Kind, Server, pipeline, servers};
 
 /// Lets one client of the crowd do something bad.
 fn misbehave(server: &Server, rng: &mut fastrand::Rng, crowd: &mut Vec<TcpStream>) {
@@ -36,7 +37,7 @@ fn misbehave(server: &Server, rng: &mut fastrand::Rng, crowd: &mut Vec<TcpStream
         3 => (0..rng.usize(1..3000)).map(|_| rng.u8(..)).collect(),
         4 => pipeline(&[b"GET", b"large"], rng.usize(1..2000)),
         5 => pipeline(&[b"ECHO", &vec![b'e'; rng.usize(1..50_000)]], rng.usize(1..50)),
-        6 => encode(&["WAIT", "1", extreme(rng)]),
+        6 => encode(&["WAIT", "2", extreme(rng)]),
         7 => format!("*{}\r\n${}\r\nabc", extreme(rng), extreme(rng)).into_bytes(),
         8 => [encode(&["MULTI"]), pipeline(&[b"SET", b"hostile", &[b'm'; 1000]], rng.usize(1..500))].concat(),
         9 => b"*3\r\n$3\r\nSET\r\n$7\r\nhostile\r\n$100000\r\nand then nothing".to_vec(),
@@ -59,13 +60,14 @@ fn misbehave(server: &Server, rng: &mut fastrand::Rng, crowd: &mut Vec<TcpStream
 #[test]
 fn an_honest_client_gets_its_answers_among_hostile_ones() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let rounds = number("HOLDFAST_TEST_ROUNDS").unwrap_or(10_000);
     let seed = number("HOLDFAST_TEST_SEED").unwrap_or(12);
     for server in servers(&[]) {
+        let is_short = server.kind == Kind::Forwarded && !is_long_run();
+        let rounds = number("HOLDFAST_TEST_ROUNDS").unwrap_or(if is_short { 2000 } else { 10_000 });
         let mut rng = fastrand::Rng::with_seed(seed);
-        let mut honest = server.node.client();
+        let mut honest = server.client();
         assert!(honest.call(&[b"SET", &b"large"[..], &[b'v'; 6000]]).is_ok());
-        let before_kib = server.node.resident_kib();
+        let before_kib = server.resident_kib();
         let mut crowd = Vec::new();
         for round in 0..rounds {
             misbehave(&server, &mut rng, &mut crowd);
@@ -73,13 +75,13 @@ fn an_honest_client_gets_its_answers_among_hostile_ones() {
             assert!(honest.call(&["SET", &key, &value]).is_ok(), "{}, round {round}", server.name());
             assert_eq!(honest.call(&["GET", &key]).text(), value, "{}, round {round}", server.name());
         }
-        let grown_kib = server.node.resident_kib().saturating_sub(before_kib);
+        let grown_kib = server.resident_kib().saturating_sub(before_kib);
         println!(
             "{}: {rounds} rounds, {} hostile clients left, {grown_kib} KiB more",
             server.name(),
             crowd.len()
         );
-        if !server.is_redis {
+        if !server.is_redis() {
             assert!(grown_kib < 256 * 1024, "30 hostile clients take {grown_kib} KiB");
         }
         drop(crowd);

@@ -2,8 +2,9 @@
 //! are counted as there.
 
 use holdfast_tests::client::{Client, Reply};
+use holdfast_tests::long_run::is_long_run;
 
-use super::servers::{Server, servers};
+use super::servers::{Kind, Server, servers, servers_of};
 
 /// Numbers at the ends of their ranges, and texts that are no numbers.
 pub const EXTREMES: &[&str] = &[
@@ -70,7 +71,9 @@ fn extreme_numbers_are_answered_as_redis_answers_them() {
         // An ID below 1 is refused, as by CLIENT KILL.
         "CLIENT LIST ID",
     ];
-    compare(&servers(&[]), GRAMMAR, OWN);
+    // A member that forwards does not look at numbers, and each write would wait for it.
+    let servers = if is_long_run() { servers(&[]) } else { servers_of(&[Kind::Lone, Kind::Redis], &[]) };
+    compare(&servers, GRAMMAR, OWN);
 }
 
 #[test]
@@ -78,13 +81,14 @@ fn extreme_numbers_in_cluster_commands_are_answered_as_redis_answers_them() {
     const CLUSTER_GRAMMAR: &str = "CLUSTER COUNTKEYSINSLOT #|CLUSTER GETKEYSINSLOT # #|CLUSTER KEYSLOT #|CLUSTER DELSLOTS #|CLUSTER DELSLOTSRANGE # #\
         |CLUSTER ADDSLOTSRANGE # #|CLUSTER ADDSLOTS #|CLUSTER SETSLOT # NODE x|CLUSTER COUNT-FAILURE-REPORTS #|CLUSTER FORGET #|CLUSTER REPLICATE #\
         |CLUSTER MEET 127.0.0.1 # #|CLUSTER MEET # 7000|CLUSTER FAILOVER #|CLUSTER RESET #|GET #|READONLY|WAIT # 1";
-    compare(&servers(&["--cluster-enabled", "yes"]), CLUSTER_GRAMMAR, &["WAIT"]);
+    let servers = servers_of(&[Kind::Lone, Kind::Redis], &["--cluster-enabled", "yes"]);
+    compare(&servers, CLUSTER_GRAMMAR, &["WAIT"]);
 }
 
 /// Tries every template with the numbers of [`EXTREMES`], alone and in a transaction, and compares the
 /// replies. Those to templates that begin with a text of `own` may differ.
 fn compare(servers: &[Server], grammar: &str, own: &[&str]) {
-    let mut clients: Vec<Client> = servers.iter().map(|server| server.node.client()).collect();
+    let mut clients: Vec<Client> = servers.iter().map(|server| server.client()).collect();
     let mut different = Vec::new();
     for template in grammar.split(['\n', '|']) {
         clients.iter_mut().for_each(fill);
@@ -122,11 +126,14 @@ fn compare(servers: &[Server], grammar: &str, own: &[&str]) {
                 // Redis 7.0 takes this count. The newest peers refuse it.
                 let is_newer = template.starts_with("LREM") && first.parse() == Ok(i64::MIN);
                 let is_own = is_newer || own.iter().any(|start| template.starts_with(start));
-                if let [ours, redis] = &replies[..]
-                    && !is_own
-                    && !are_alike(ours, redis)
-                {
-                    different.push(format!("{words:?}: {ours} instead of {redis}"));
+                let last = servers.iter().zip(&replies).next_back().filter(|(last, _)| last.is_redis());
+                let Some((_, redis)) = last.filter(|_| !is_own) else { continue };
+                for (server, ours) in servers.iter().zip(&replies) {
+                    // There WAIT counts a replica.
+                    let has_replica = server.kind == Kind::Forwarded && template.starts_with("WAIT");
+                    if !has_replica && !are_alike(ours, redis) {
+                        different.push(format!("{}: {words:?}: {ours} instead of {redis}", server.name()));
+                    }
                 }
             }
             if places == 0 {
@@ -158,7 +165,7 @@ fn are_alike(ours: &Reply, redis: &Reply) -> bool {
 fn hits_misses_and_refusals_are_counted_as_redis_counts_them() {
     let mut counts = Vec::new();
     for server in servers(&[]) {
-        let mut client = server.node.client();
+        let mut client = server.client();
         fill(&mut client);
         client.call(&["CONFIG", "RESETSTAT"]);
         for request in "GET s|GET none|MGET s none n|EXISTS s none|STRLEN s|TTL none|TYPE s|LRANGE l 0 -1|LLEN none|HGET h f|HGET none f                        |HGETALL h|SMEMBERS m|SISMEMBER none x|SINTER m m2|SUNION m none|ZRANGE z 0 -1|ZSCORE none x|ZCARD z|GETRANGE s 0 1                        |SET s new|INCR n|LPUSH l x|DEL none|GET l|GET|SET s|LPUSH s x|INCR s|NOSUCH x|MULTI|GET s|GET none|GET|EXEC|MULTI|GET s                        |GET none|EXEC|TOUCH s none|LINDEX l 0|HLEN h|SCARD m|ZRANK z a|ZCOUNT z 0 1"
@@ -183,7 +190,5 @@ fn hits_misses_and_refusals_are_counted_as_redis_counts_them() {
         fields.sort();
         counts.push(fields);
     }
-    if let [ours, redis] = &counts[..] {
-        assert_eq!(ours, redis);
-    }
+    counts.iter().for_each(|own| assert_eq!(*own, counts[0]));
 }

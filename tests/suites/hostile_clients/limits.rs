@@ -6,13 +6,13 @@ use std::time::Duration;
 use holdfast_tests::client::{Client, Reply};
 use holdfast_tests::process::Node;
 
-use super::servers::{BINARY, servers};
+use super::servers::{BINARY, Kind, servers, servers_of};
 
 #[test]
 fn large_values_and_transactions_stay_within_maxmemory() {
     const LIMIT: u64 = 20 << 20;
     for server in servers(&["--maxmemory", "20mb", "--maxmemory-policy", "allkeys-random"]) {
-        let mut client = server.node.client();
+        let mut client = server.client();
         let check = |client: &mut Client, after: &str| {
             // holdfast measures once a second.
             std::thread::sleep(Duration::from_millis(2100));
@@ -42,30 +42,33 @@ fn large_values_and_transactions_stay_within_maxmemory() {
 
 #[test]
 fn memory_of_queued_commands_is_counted_and_limited() {
-    let value = "v".repeat(100_000);
-    let server = servers(&["--client-query-buffer-limit", "1mb"]).swap_remove(0);
-    let mut client = server.node.client();
-    assert!(client.call(&["MULTI"]).is_ok());
-    for _ in 0..5 {
-        assert_eq!(client.call(&["SET", "k", &value]).text(), "QUEUED");
+    for server in servers_of(&[Kind::Lone, Kind::Forwarded], &["--client-query-buffer-limit", "1mb"]) {
+        let value = "v".repeat(100_000);
+        let mut client = server.client();
+        assert!(client.call(&["MULTI"]).is_ok());
+        for _ in 0..5 {
+            assert_eq!(client.call(&["SET", "k", &value]).text(), "QUEUED");
+        }
+        let listed = server.client().call(&["CLIENT", "LIST"]).text();
+        let field = |name: &str| -> Vec<u64> {
+            let words =
+                listed.split_whitespace().filter_map(|word| word.strip_prefix(name)?.strip_prefix('='));
+            words.filter_map(|number| number.parse().ok()).collect()
+        };
+        assert!(field("multi-mem").iter().any(|&bytes| bytes >= 500_000), "{listed}");
+        assert!(field("tot-mem").iter().any(|&bytes| bytes >= 500_000), "{listed}");
+        let refused = (0..10)
+            .map(|_| client.call(&["SET", "k", &value]))
+            .find(|reply| matches!(reply, Reply::Error(_)));
+        let refused = refused.expect("a transaction is bounded").to_string();
+        assert!(refused.contains("client-query-buffer-limit (1048576 bytes)"), "{refused}");
+        assert!(client.call(&["EXEC"]).is_error_code("EXECABORT"));
+        assert_eq!(client.call(&["EXISTS", "k"]).integer(), 0);
+        let keys: Vec<String> = (0..12).map(|number| format!("{value}{number}")).collect();
+        let watch: Vec<&str> = ["WATCH"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+        let refused = client.call(&watch).to_string();
+        assert!(refused.contains("client-query-buffer-limit (1048576 bytes)"), "{refused}");
     }
-    let listed = server.node.client().call(&["CLIENT", "LIST"]).text();
-    let field = |name: &str| -> Vec<u64> {
-        let words = listed.split_whitespace().filter_map(|word| word.strip_prefix(name)?.strip_prefix('='));
-        words.filter_map(|number| number.parse().ok()).collect()
-    };
-    assert!(field("multi-mem").iter().any(|&bytes| bytes >= 500_000), "{listed}");
-    assert!(field("tot-mem").iter().any(|&bytes| bytes >= 500_000), "{listed}");
-    let refused =
-        (0..10).map(|_| client.call(&["SET", "k", &value])).find(|reply| matches!(reply, Reply::Error(_)));
-    let refused = refused.expect("a transaction is bounded").to_string();
-    assert!(refused.contains("client-query-buffer-limit (1048576 bytes)"), "{refused}");
-    assert!(client.call(&["EXEC"]).is_error_code("EXECABORT"));
-    assert_eq!(client.call(&["EXISTS", "k"]).integer(), 0);
-    let keys: Vec<String> = (0..12).map(|number| format!("{value}{number}")).collect();
-    let watch: Vec<&str> = ["WATCH"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-    let refused = client.call(&watch).to_string();
-    assert!(refused.contains("client-query-buffer-limit (1048576 bytes)"), "{refused}");
 }
 
 #[test]

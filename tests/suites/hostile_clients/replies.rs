@@ -13,15 +13,15 @@ fn a_pipeline_of_large_replies_is_answered_completely_while_others_are_served() 
     const COUNT: usize = 20_000;
     let value = vec![b'v'; 6000];
     for server in servers(&[]) {
-        let mut honest = server.node.client();
+        let mut honest = server.client();
         assert!(honest.call(&[b"SET", &b"large"[..], &value]).is_ok());
-        let before_kib = server.node.resident_kib();
+        let before_kib = server.resident_kib();
         let mut stream = server.connect();
         stream.write_all(&pipeline(&[b"GET", b"large"], COUNT)).expect("the node takes all requests");
         // No reply was read yet. The node must not make replies that do not fit into its buffers.
         assert_eq!(honest.call(&["ECHO", "served"]).text(), "served");
-        if !server.is_redis {
-            let grown_kib = server.node.resident_kib().saturating_sub(before_kib);
+        if !server.is_redis() {
+            let grown_kib = server.resident_kib().saturating_sub(before_kib);
             assert!(grown_kib < 32 * 1024, "120 MB of unread replies take {grown_kib} KiB");
         }
         let reply = [&b"$6000\r\n"[..], &value, b"\r\n"].concat();
@@ -32,8 +32,8 @@ fn a_pipeline_of_large_replies_is_answered_completely_while_others_are_served() 
             });
             assert!(found == reply, "{}: reply {number} is wrong", server.name());
         }
-        if !server.is_redis {
-            let grown_kib = server.node.resident_kib().saturating_sub(before_kib);
+        if !server.is_redis() {
+            let grown_kib = server.resident_kib().saturating_sub(before_kib);
             assert!(grown_kib < 32 * 1024, "what was sent still takes {grown_kib} KiB");
         }
         assert_eq!(honest.call(&["ECHO", "served"]).text(), "served");
@@ -60,7 +60,7 @@ fn a_client_may_send_all_its_requests_before_it_reads_the_first_reply() {
 #[test]
 fn replies_beyond_client_output_buffer_limit_end_the_connection() {
     for server in servers(&["--client-output-buffer-limit", "normal", "4mb", "0", "0"]) {
-        let mut honest = server.node.client();
+        let mut honest = server.client();
         assert!(honest.call(&[b"SET", &b"large"[..], &vec![b'v'; 5 << 20]]).is_ok());
         assert!(honest.call(&[b"SET", &b"small"[..], &vec![b'v'; 3 << 20]]).is_ok());
         let ask = |key: &str| {
@@ -80,7 +80,7 @@ fn replies_beyond_client_output_buffer_limit_end_the_connection() {
             std::thread::sleep(Duration::from_millis(1));
         }
         server.wait_until_others_are_gone(&mut honest, "more than a second above the soft limit");
-        if server.is_redis {
+        if server.is_redis() {
             continue;
         }
         // The limit for all clients together.
@@ -105,16 +105,16 @@ fn replies_beyond_client_output_buffer_limit_end_the_connection() {
 #[test]
 fn client_reply_skip_suppresses_only_the_next_reply_even_of_a_blocked_command() {
     for server in servers(&[]) {
-        let mut client = server.node.client();
+        let mut client = server.client();
         let ask = [
             &["CLIENT", "REPLY", "SKIP"][..],
-            &["WAIT", "1", "10"],
+            &["WAIT", "2", "10"],
             &["ECHO", "first"],
             &["CLIENT", "REPLY", "SKIP"],
             &["ECHO", "silent"],
             &["ECHO", "second"],
             &["CLIENT", "REPLY", "OFF"],
-            &["WAIT", "1", "10"],
+            &["WAIT", "2", "10"],
             &["ECHO", "silent"],
             &["CLIENT", "REPLY", "ON"],
         ];

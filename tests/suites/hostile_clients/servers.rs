@@ -1,58 +1,141 @@
 //! The servers on which each case is tried, and how its clients reach them.
 
 use std::io::Read;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use holdfast_tests::client::{Client, encode};
+use holdfast_tests::cluster::wait_for;
+use holdfast_tests::ports::free_port;
 use holdfast_tests::process::Node;
+use holdfast_tests::replica_set::NAME;
 
 /// The program under test.
 pub const BINARY: &str = env!("CARGO_BIN_EXE_holdfast-under-test");
 /// How long something may take that is done at once on an idle machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
+/// The kinds of servers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// One node of holdfast.
+    Lone,
+    /// The service port of a replica, which forwards its clients to the master.
+    Forwarded,
+    /// redis-server.
+    Redis,
+}
+
 /// A server to try a case on.
 pub struct Server {
-    /// Its process.
+    /// What it is.
+    pub kind: Kind,
+    /// The process that runs the commands.
     pub node: Node,
-    /// Whether it is redis-server.
-    pub is_redis: bool,
+    /// The member that forwards clients to it.
+    forwarder: Option<Node>,
+    address: SocketAddr,
     _directory: tempfile::TempDir,
 }
 
-/// Starts holdfast with one worker, so that no other worker can serve the honest client, and redis-server.
+/// Starts a server of each kind. redis-server is the last one.
 pub fn servers(options: &[&str]) -> Vec<Server> {
-    let start = |is_redis: bool| {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let mut node = match is_redis {
-            true => {
-                Node::of_program(&["redis-server"], directory.path(), &["--save", "", "--databases", "16"])
-            }
-            false => Node::new(BINARY, directory.path(), &["--io-threads", "1"]),
-        };
-        node.add_options(options);
-        node.start();
-        Server { node, is_redis, _directory: directory }
-    };
+    servers_of(&[Kind::Lone, Kind::Forwarded, Kind::Redis], options)
+}
+
+/// Starts servers of these kinds, as far as they are installed.
+pub fn servers_of(kinds: &[Kind], options: &[&str]) -> Vec<Server> {
     let has_redis = std::process::Command::new("redis-server").arg("--version").output().is_ok();
-    if has_redis {
-        return vec![start(false), start(true)];
+    if !has_redis {
+        assert!(std::env::var_os("CI").is_none(), "redis-server is not installed");
+        println!("redis-server is not installed: nothing to compare with");
     }
-    assert!(std::env::var_os("CI").is_none(), "redis-server is not installed");
-    println!("redis-server is not installed: nothing to compare with");
-    vec![start(false)]
+    let installed = kinds.iter().filter(|kind| has_redis || **kind != Kind::Redis);
+    installed.map(|kind| Server::start(*kind, options)).collect()
+}
+
+/// Makes one member the master and the other its replica. The harness for replica sets knows no passwords.
+fn form(master: &Node, replica: &Node, options: &[&str]) {
+    let password = options.windows(2).find(|pair| pair[0] == "--requirepass").map(|pair| pair[1]);
+    let ask = |node: &Node, words: &[&str]| {
+        let mut client = node.client();
+        assert!(password.is_none_or(|password| client.call(&["AUTH", password]).is_ok()));
+        client.call(words).flat()
+    };
+    let until = |node: &Node, words: &[&str], expected: &str| {
+        wait_for(expected, PATIENCE, || Some(ask(node, words)).filter(|reply| !reply.contains(expected)));
+    };
+    until(master, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"], "OK");
+    until(replica, &["CLUSTER", "MEET", "127.0.0.1", &master.port.to_string()], "OK");
+    until(replica, &["CLUSTER", "REPLICATE", &ask(master, &["CLUSTER", "MYID"])], "OK");
+    until(master, &["INFO", "replication"], "in_sync=1");
 }
 
 impl Server {
+    /// holdfast gets one worker, so that no other worker can serve the honest client.
+    fn start(kind: Kind, options: &[&str]) -> Self {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let start = |name: &str, own: &[&str]| {
+            let (path, options) = (directory.path().join(name), [own, options].concat());
+            let mut node = match kind {
+                Kind::Redis => Node::of_program(&["redis-server"], &path, &options),
+                _ => Node::new(BINARY, &path, &[&["--io-threads", "1"], &options[..]].concat()),
+            };
+            node.start();
+            node
+        };
+        let node = match kind {
+            Kind::Lone => start("node", &[]),
+            Kind::Forwarded => start("master", &["--replica-set", NAME]),
+            Kind::Redis => start("redis", &["--save", "", "--databases", "16"]),
+        };
+        let mut address = node.address();
+        let forwarder = (kind == Kind::Forwarded).then(|| {
+            address.set_port(free_port());
+            let port = address.port().to_string();
+            let replica = start("replica", &["--replica-set", NAME, "--service-port", &port]);
+            form(&node, &replica, options);
+            wait_for("the service port", PATIENCE, || {
+                let ping = Client::connect(address).and_then(|mut client| client.try_call(&["PING"]));
+                ping.err().map(|error| error.to_string())
+            });
+            replica
+        });
+        Self { kind, node, forwarder, address, _directory: directory }
+    }
+
+    /// Whether it is redis-server.
+    pub fn is_redis(&self) -> bool {
+        self.kind == Kind::Redis
+    }
+
     /// For messages.
     pub fn name(&self) -> &'static str {
-        if self.is_redis { "redis-server" } else { "holdfast" }
+        match self.kind {
+            Kind::Lone => "holdfast",
+            Kind::Forwarded => "holdfast through a replica",
+            Kind::Redis => "redis-server",
+        }
+    }
+
+    /// All its processes.
+    pub fn nodes(&self) -> impl Iterator<Item = &Node> {
+        std::iter::once(&self.node).chain(&self.forwarder)
+    }
+
+    /// The resident memory of all its processes.
+    pub fn resident_kib(&self) -> u64 {
+        self.nodes().map(Node::resident_kib).sum()
+    }
+
+    /// A new client.
+    pub fn client(&self) -> Client {
+        Client::connect(self.address).expect("the port accepts connections")
     }
 
     /// A connection without a protocol.
     pub fn connect(&self) -> TcpStream {
-        let stream = TcpStream::connect(self.node.address()).expect("the port accepts connections");
+        let stream = TcpStream::connect(self.address).expect("the port accepts connections");
         stream.set_read_timeout(Some(PATIENCE)).expect("a timeout can be set");
         stream.set_write_timeout(Some(PATIENCE)).expect("a timeout can be set");
         stream
@@ -66,13 +149,13 @@ impl Server {
             .unwrap_or_else(|| panic!("{}: no {name} in INFO", self.name()))
     }
 
-    /// Waits until only the honest client is connected.
+    /// Waits until only the honest client is connected, also to the member that forwards.
     pub fn wait_until_others_are_gone(&self, honest: &mut Client, after: &str) {
         let deadline = Instant::now() + PATIENCE;
         loop {
             let count = self.info(honest, "connected_clients");
             if count == 1 {
-                return;
+                break;
             }
             assert!(
                 Instant::now() < deadline,
@@ -83,6 +166,23 @@ impl Server {
             );
             std::thread::sleep(Duration::from_millis(20));
         }
+        if self.kind == Kind::Forwarded {
+            wait_for(&format!("the replica to close its sockets after {after}"), PATIENCE, || {
+                Some(self.open_sockets()).filter(|count| *count != 1).map(|count| format!("it has {count}"))
+            });
+        }
+    }
+
+    /// The connections to its port that its process has not closed. Linux shows the others without an inode.
+    fn open_sockets(&self) -> usize {
+        const LISTENS: &str = "0A";
+        let (table, port) =
+            (std::fs::read_to_string("/proc/net/tcp"), format!(":{:04X}", self.address.port()));
+        let is_open = |line: &&str| {
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            fields[1].ends_with(&port) && fields[3] != LISTENS && fields[9] != "0"
+        };
+        table.expect("Linux lists its sockets").lines().filter(is_open).count()
     }
 }
 

@@ -10,9 +10,9 @@ use super::servers::{pipeline, read_to_end, servers};
 #[test]
 fn clients_without_the_password_cannot_occupy_much_memory() {
     for server in servers(&["--requirepass", "secret"]) {
-        let mut honest = server.node.client();
+        let mut honest = server.client();
         assert!(honest.call(&["AUTH", "secret"]).is_ok());
-        let before_kib = server.node.resident_kib();
+        let before_kib = server.resident_kib();
         // The strangers send requests all the time and never read.
         let mut strangers: Vec<TcpStream> = (0..20).map(|_| server.connect()).collect();
         let requests = pipeline(&[b"HELLO"], 5000);
@@ -26,8 +26,8 @@ fn clients_without_the_password_cannot_occupy_much_memory() {
             }
         }
         assert!(honest.call(&["PING"]).is_pong());
-        let grown_kib = server.node.resident_kib().saturating_sub(before_kib);
-        if !server.is_redis {
+        let grown_kib = server.resident_kib().saturating_sub(before_kib);
+        if !server.is_redis() {
             assert!(grown_kib < 8 * 1024, "20 strangers take {grown_kib} KiB");
         }
         drop(strangers);
@@ -42,7 +42,7 @@ fn request_limits_follow_auth_and_reset_within_one_packet() {
     large.extend(many);
     for server in servers(&["--requirepass", "secret"]) {
         // The password, and the command that needs it, come in one packet.
-        let mut client = server.node.client();
+        let mut client = server.client();
         let requests =
             [encode(&["AUTH", "secret"]), encode(&large), encode(&["SET", "k", &"v".repeat(20_000)])];
         client.send_raw(&requests.concat()).expect("sent");
@@ -60,9 +60,9 @@ fn request_limits_follow_auth_and_reset_within_one_packet() {
 #[test]
 fn no_password_is_needed_after_requirepass_is_cleared() {
     for server in servers(&["--requirepass", "secret"]) {
-        let mut early = server.node.client();
+        let mut early = server.client();
         assert!(early.call(&["GET", "k"]).is_error_code("NOAUTH"), "{}", server.name());
-        let mut operator = server.node.client();
+        let mut operator = server.client();
         assert!(operator.call(&["AUTH", "secret"]).is_ok());
         assert!(operator.call(&["CONFIG", "SET", "requirepass", ""]).is_ok());
         assert_eq!(early.call(&["GET", "k"]), Reply::Null, "{}", server.name());
@@ -74,7 +74,9 @@ fn passwords_are_in_neither_slow_log_nor_process_list_nor_log() {
     let secrets = ["--requirepass", "geheim1", "--masterauth", "geheim2", "--slowlog-log-slower-than", "0"];
     let mut slow_logs = Vec::new();
     for server in servers(&secrets) {
-        let mut client = server.node.client();
+        let mut client = server.client();
+        // A replica set was formed by commands.
+        assert!(client.call(&["AUTH", "geheim1"]).is_ok() && client.call(&["SLOWLOG", "RESET"]).is_ok());
         for words in [
             &["AUTH", "geheim1"][..],
             &["AUTH", "default", "geheim1"],
@@ -93,23 +95,20 @@ fn passwords_are_in_neither_slow_log_nor_process_list_nor_log() {
                 .filter(|words| !format!("{words:?}").contains("80, 73, 78, 71"))
                 .collect::<Vec<_>>(),
         );
-        if !server.is_redis {
-            let at = format!("/proc/{}", server.node.pid());
-            let command_line = std::fs::read(format!("{at}/cmdline")).expect("the node runs");
+        for node in server.nodes().filter(|_| !server.is_redis()) {
+            let command_line = std::fs::read(format!("/proc/{}/cmdline", node.pid())).expect("the node runs");
             let shown = String::from_utf8_lossy(&command_line).replace('\0', " ");
             assert!(shown.contains("--port") && !shown.contains("geheim"), "{shown}");
-            assert!(!server.node.log().contains("geheim"));
+            assert!(!node.log().contains("geheim"));
         }
     }
-    if let [ours, redis] = &slow_logs[..] {
-        assert_eq!(ours, redis);
-    }
+    assert!(slow_logs.iter().all(|log| *log == slow_logs[0]), "{slow_logs:?}");
 }
 
 #[test]
 fn http_requests_of_a_browser_run_no_commands() {
     for server in servers(&[]) {
-        let mut honest = server.node.client();
+        let mut honest = server.client();
         assert!(honest.call(&["SET", "k", "v"]).is_ok());
         for method in ["POST", "GET"] {
             let mut browser = server.connect();
