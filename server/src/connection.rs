@@ -174,6 +174,7 @@ impl Connection {
     async fn run(&mut self) -> io::Result<Option<Box<Carried>>> {
         // Bytes that were run since the worker's other clients had their turn.
         let mut bytes_run = 0;
+        self.widen_after_login();
         if !self.unread.is_empty() {
             self.session.info.wake.send();
         }
@@ -251,6 +252,7 @@ impl Connection {
     async fn run_unread(&mut self) -> io::Result<Then> {
         loop {
             let reason = self.run_requests();
+            self.widen_after_login();
             self.submit();
             match reason {
                 StopReason::NeedInput => {
@@ -340,6 +342,14 @@ impl Connection {
                     }
                 }
             }
+        }
+    }
+
+    fn widen_after_login(&self) {
+        if let FromClient::Forwarded(channel) = &self.input
+            && self.session.login.is_authenticated
+        {
+            channel.widen();
         }
     }
 

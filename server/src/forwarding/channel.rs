@@ -82,6 +82,7 @@ struct State {
     taken: usize,
     /// Bytes that may be sent.
     credit: usize,
+    is_widened: bool,
     last: Option<Last>,
     waiting: Option<Waker>,
 }
@@ -103,7 +104,8 @@ impl Channel {
     /// The channel with this number, on the link of `outbox`.
     pub fn new(number: u64, outbox: Rc<Outbox>, client: Arc<ClientInfo>) -> Rc<Self> {
         let received = VecDeque::new();
-        let state = State { received, taken: 0, credit: WINDOW_BYTES, last: None, waiting: None };
+        let state =
+            State { received, taken: 0, credit: CREDIT_BYTES, is_widened: false, last: None, waiting: None };
         Rc::new(Self { client, number, outbox, state: RefCell::new(state) })
     }
 
@@ -144,6 +146,16 @@ impl Channel {
     }
 
     // ---- for the client's task ----
+
+    /// On the master: gives both directions their whole window. Until then a client occupies little memory on
+    /// either member, because anybody can connect.
+    pub fn widen(&self) {
+        let mut state = self.state.borrow_mut();
+        if !std::mem::replace(&mut state.is_widened, true) {
+            state.credit += WINDOW_BYTES - CREDIT_BYTES;
+            (1..WINDOW_BYTES / CREDIT_BYTES).for_each(|_| self.send(Kind::Credit, &[]));
+        }
+    }
 
     /// Why no more data come after those that have arrived.
     pub fn last(&self) -> Option<Last> {
@@ -229,6 +241,17 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn both_directions_have_one_credit_until_the_master_widens_the_channel() {
+        let (master, member, all) = (end(), end(), vec![0; 2 * WINDOW_BYTES]);
+        let sent = || [&master, &member].map(|side| side.try_write(&all).unwrap());
+        assert_eq!(sent(), [CREDIT_BYTES; 2]);
+        master.widen();
+        master.widen();
+        deliver(&master, &member);
+        assert_eq!(sent(), [WINDOW_BYTES - CREDIT_BYTES; 2]);
     }
 
     #[test]

@@ -16,10 +16,10 @@ use serde_bytes::ByteBuf;
 
 /// Bytes before the body of a message.
 pub const HEADER_BYTES: usize = 13;
-/// Bytes that one side of a channel may send before the other has taken any.
+/// Bytes that one side of a channel may send before the other has taken any, once the client has logged in.
 pub const WINDOW_BYTES: usize = 256 << 10;
-/// Bytes that one [`Kind::Credit`] stands for.
-pub const CREDIT_BYTES: usize = WINDOW_BYTES / 4;
+/// Bytes that one [`Kind::Credit`] stands for. Each side of a new channel has one.
+pub const CREDIT_BYTES: usize = WINDOW_BYTES / 8;
 
 /// What a message says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,7 +29,7 @@ pub enum Kind {
     Open = 1,
     /// Bytes from the client, or for it.
     Data = 2,
-    /// The receiver has taken [`CREDIT_BYTES`], so the sender may send as many more.
+    /// The receiver has room for [`CREDIT_BYTES`] more.
     Credit = 3,
     /// To the master: the client has closed its side.
     End = 4,

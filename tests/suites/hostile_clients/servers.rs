@@ -186,6 +186,14 @@ impl Server {
     }
 }
 
+impl Drop for Server {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.nodes().for_each(|node| eprintln!("--- {}\n{}", self.name(), node.log()));
+        }
+    }
+}
+
 /// The same command many times.
 pub fn pipeline(words: &[&[u8]], count: usize) -> Vec<u8> {
     encode(words).repeat(count)
