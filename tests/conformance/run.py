@@ -105,14 +105,14 @@ def replace(file, old, new):
 class Reasons:
     """What skipped.txt says: why tests are left out by their name, by a tag that Redis gave them, or by a word in their code."""
 
-    def __init__(self):
+    def __init__(self, is_forwarded):
         self.names, self.tags, self.words = {}, {}, {}
         for line in (HERE / "skipped.txt").read_text().splitlines():
             if not line.strip() or line.startswith("#"):
                 continue
             what, reason = map(str.strip, line.split("  # "))
             kind, _, rest = what.partition(": ")
-            kinds = {"tag": self.tags, "code": self.words}
+            kinds = {"tag": self.tags, "code": self.words, "forwarded": self.names if is_forwarded else {}}
             if kind in kinds:
                 kinds[kind][rest] = reason
             else:
@@ -292,7 +292,7 @@ def main():
     parser.add_argument("--reasons", action="store_true")
     parser.add_argument("files", nargs="*", default=FILES)
     arguments = parser.parse_args()
-    reasons, all_failed = Reasons(), []
+    reasons, all_failed = Reasons(arguments.forwarded), []
     place = workplace(sources(arguments.sources), arguments.binary, reasons)
     print(f"{'file':24} passed failed left out")
     for file in arguments.files:
