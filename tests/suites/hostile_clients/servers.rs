@@ -15,6 +15,9 @@ pub const BINARY: &str = env!("CARGO_BIN_EXE_holdfast-under-test");
 /// How long something may take that is done at once on an idle machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
+/// The options of both members. A master that a case keeps busy for seconds is not to be replaced.
+const MEMBER: &[&str] = &["--replica-set", NAME, "--cluster-node-timeout", "60000"];
+
 /// The kinds of servers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -86,14 +89,14 @@ impl Server {
         };
         let node = match kind {
             Kind::Lone => start("node", &[]),
-            Kind::Forwarded => start("master", &["--replica-set", NAME]),
+            Kind::Forwarded => start("master", MEMBER),
             Kind::Redis => start("redis", &["--save", "", "--databases", "16"]),
         };
         let mut address = node.address();
         let forwarder = (kind == Kind::Forwarded).then(|| {
             address.set_port(free_port());
             let port = address.port().to_string();
-            let replica = start("replica", &["--replica-set", NAME, "--service-port", &port]);
+            let replica = start("replica", &[MEMBER, &["--service-port", &port]].concat());
             form(&node, &replica, options);
             wait_for("the service port", PATIENCE, || {
                 let ping = Client::connect(address).and_then(|mut client| client.try_call(&["PING"]));
