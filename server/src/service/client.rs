@@ -189,6 +189,7 @@ impl Requests<'_> {
                 self.send_last(Kind::End);
             }
             shared.clear();
+            client.note_activity();
         }
         Poll::Pending
     }
@@ -208,7 +209,7 @@ async fn send_replies(outlet: &Outlet, channel: &Channel) -> Option<Bytes> {
             None => {}
         }
         match channel.take(|bytes| outlet.stream.try_write(bytes)) {
-            Ok(1..) => {}
+            Ok(1..) => outlet.info.note_activity(),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 let writable =
                     Box::pin(platform::within_ms(LAST_OUTPUT_PATIENCE_MS, outlet.stream.writable()));

@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 
 use super::client::ELECTION_MS_MAX;
 use super::succession;
+use crate::clients::ClientInfo;
 use crate::node::Node;
 use crate::platform::sabotage::{self, Switch};
 use crate::service_state::{Course, Way};
@@ -31,6 +32,11 @@ const MOVE_MS_MAX: u64 = 10_000;
 const ARRIVAL_MS_MAX: u64 = 1000;
 /// A member that stops waits this long for its clients to get their last replies.
 const STOP_MS_MAX: u64 = 5000;
+/// A member that stops closes a connection when nothing has gone over it for this time. Between the commands
+/// of one task a close ends some applications, such as RQ's workers; when idle or blocked they connect again.
+const QUIET_MS: u64 = 200;
+/// It waits this long for sessions that are moving, and as long again for connections to be quiet.
+const QUIET_PATIENCE_MS: u64 = 2000;
 /// Pause between two looks at a time limit.
 const CHECK_PERIOD_MS: u64 = 100;
 
@@ -208,19 +214,31 @@ pub async fn close_clients(node: &Node) {
     if node.replica_set().is_none() {
         return;
     }
-    node.service.course.send_modify(|course| course.way = Way::STOPPING);
-    recall_own(node, |_| true);
     let of_service_port = || node.clients.all().into_iter().filter(|client| client.is_of_service_port);
+    let is_moving = |client: Arc<ClientInfo>| client.stay.epoch().is_none() || client.stay.is_recalled();
+    let all_moved = async {
+        while of_service_port().any(is_moving) {
+            platform::sleep_ms(CHECK_PERIOD_MS / 10).await;
+        }
+    };
+    platform::within_ms(QUIET_PATIENCE_MS, all_moved).await;
+    node.service.course.send_modify(|course| course.way = Way::STOPPING);
+    let began_ms = platform::monotonic_ms();
     let all_closed = async {
         while of_service_port().next().is_some() {
-            // After a handover the other members recall theirs.
-            if !node.is_replica() {
-                of_service_port().for_each(|client| client.recall(|_| true));
+            let (now_ms, is_late) =
+                (platform::wall_clock_ms(), platform::monotonic_ms() - began_ms > QUIET_PATIENCE_MS);
+            for client in of_service_port() {
+                let is_quiet = now_ms.abs_diff(client.last_command_at_ms.load(Ordering::Relaxed)) >= QUIET_MS;
+                // After a handover the other members recall theirs.
+                if (is_quiet || is_late) && (client.socket.get().is_some() || !node.is_replica()) {
+                    client.recall(|_| true);
+                }
             }
             platform::sleep_ms(CHECK_PERIOD_MS / 10).await;
         }
     };
-    if platform::within_ms(STOP_MS_MAX, all_closed).await.is_none() {
+    if platform::within_ms(QUIET_PATIENCE_MS + STOP_MS_MAX, all_closed).await.is_none() {
         let clients = of_service_port().inspect(|client| client.kill()).count();
         tracing::warn!(
             clients,
