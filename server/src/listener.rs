@@ -168,7 +168,7 @@ async fn accept_as(
             Err(_) if tls.is_some() => {}
             // The client may have disconnected already. Nothing depends on this message.
             Err(text) => {
-                if let Err(error) = stream.try_write(text.as_bytes()) {
+                if let Err(error) = platform::write_at_once(stream, text.as_bytes()) {
                     tracing::debug!(%error, "a client that was turned away could not be told why");
                 }
             }

@@ -179,7 +179,7 @@ fn a_member_that_stops_answers_every_request_that_has_run() {
         let count = |mut client: Client| {
             std::iter::repeat_with(|| client.try_call(&["INCR", "n"]))
                 .map_while(Result::ok)
-                .map(|it| it.integer())
+                .inspect(|reply| assert!(matches!(reply, Reply::Integer(_)), "{reply}"))
                 .count()
         };
         let answered: usize = std::thread::scope(|scope| {
