@@ -56,6 +56,8 @@ const UNAUTHENTICATED_OUTPUT_PAUSE_BYTES: usize = 4 * 1024;
 /// Most bytes that such a client may send without completing a command. A login needs two names and a
 /// password.
 const UNAUTHENTICATED_QUERY_BYTES_MAX: usize = 64 * 1024;
+/// How a reply begins that the clients of a replica set do not know.
+const CLUSTER_DOWN: &[u8] = b"-CLUSTERDOWN ";
 
 /// Serves a client until it disconnects, is killed or breaks the protocol.
 pub async fn serve(worker: Rc<Worker>, stream: ClientStream, client: ConnectedClient) {
@@ -287,12 +289,17 @@ impl Connection {
                         }
                     };
                     self.unread.run(unrun.unwrap_or(0));
-                    let Answer { bytes, point } = answer;
+                    let Answer { mut bytes, point } = answer;
                     if point.lsn > Lsn::ZERO && self.worker.node.store.log().positions().has_dropped(point) {
                         return Err(disconnected());
                     }
+                    let is_down = self.worker.node.replica_set().is_some() && bytes.starts_with(CLUSTER_DOWN);
+                    // Only the tools send CLUSTER to a member, and they know this error.
+                    if is_down && !row.spec().name.starts_with("cluster") {
+                        bytes.splice(..CLUSTER_DOWN.len(), *b"-MASTERDOWN ");
+                    }
                     self.worker.node.stats.count_late_reply(row, &bytes);
-                    if self.session.info.is_of_service_port && bytes.starts_with(b"-CLUSTERDOWN ") {
+                    if is_down && self.session.info.is_of_service_port {
                         // It is not known what has come of the request, and a close says just that.
                         return Ok(Then::Close);
                     }

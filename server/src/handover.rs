@@ -71,7 +71,7 @@ impl HandoverError {
             Self::NoSuccessor => {
                 "NOGOODSLAVE no replica can take over now: `holdfast status` shows why".to_owned()
             }
-            _ => self.to_string(),
+            _ => self.to_string().replacen("CLUSTERDOWN ", "MASTERDOWN ", 1),
         }
     }
 }

@@ -254,7 +254,9 @@ impl Node {
     /// Whether this is a member of a replica set that does not serve as its master now. Such a member never
     /// calls itself master, so that no health check sends clients there.
     pub fn is_member_out_of_service(&self) -> bool {
-        self.replica_set().is_some_and(|set| route::served_epoch(&set.view().routes).is_none())
+        // After a pause of the process the view is still the old one.
+        self.replica_set()
+            .is_some_and(|set| route::served_epoch(&set.view().routes).is_none() || !set.has_lease())
     }
 
     /// Whether no newer users can be on their way to this node than it has after this call. A node that has

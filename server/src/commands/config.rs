@@ -33,8 +33,10 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"get", patterns) => get(node, patterns, caller, reply),
         (b"set", pairs) => {
             let is_password = |name: &&[u8]| name.eq_ignore_ascii_case(b"requirepass");
-            let changes_user =
-                pairs.iter().step_by(2).any(is_password) && node.users.table().rules.contains_key(DEFAULT);
+            // A password that only the master had would leave the replicas open, and end in a failover.
+            let is_for_all =
+                context.session.info.is_of_service_port || node.users.table().rules.contains_key(DEFAULT);
+            let changes_user = is_for_all && pairs.iter().step_by(2).any(is_password);
             if changes_user && context.in_transaction {
                 return Err(CommandError::NotInTransaction);
             }

@@ -47,6 +47,10 @@ pub(super) fn admit(
         .is_some_and(|routes| waits_for_handover(node, routes.refresh(), session, call));
     if let (true, Some(routes)) = (session.info.is_of_service_port, &scratch.routes) {
         check_serves(node, routes.known(), session)?;
+        // These say the node's role, which on this port is always master.
+        if matches!(call.id, CommandId::Info | CommandId::Hello) && node.is_member_out_of_service() {
+            return Err(Stop::TryAgain);
+        }
     }
     if !session.login.needs_no_check() && !is_allowed_at_once(&session.login, call) {
         check_rights(node, session, call)?;

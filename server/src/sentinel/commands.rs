@@ -16,8 +16,8 @@ use crate::node::Node;
 use crate::permission::{self, Place};
 use crate::pubsub::SubscriptionKind::{self, Channel, Pattern};
 use crate::resp::{Arguments, Protocol, ReplyWriter};
-use crate::session::{Session, Subscriptions};
-use crate::users::Subject;
+use crate::session::{Proof, Session, Subscriptions};
+use crate::users::{Subject, hash_of};
 use crate::{glob, handover, platform};
 
 /// During an election a question waits for this long. An answer without a master makes applications fail.
@@ -59,6 +59,8 @@ pub struct Client {
     pub session: Session,
     /// What it has sent with AUTH while no login was needed. It is checked when one is.
     unchecked: Option<Credentials>,
+    /// What it has logged in with.
+    proof: Proof,
     /// These are not in the session, because a user's rights to channels do not apply to events.
     subscriptions: Subscriptions,
 }
@@ -82,7 +84,19 @@ impl Client {
         topology: watch::Receiver<Arc<Topology>>,
         session: Session,
     ) -> Self {
-        Self { node, cluster, topology, session, unchecked: None, subscriptions: Subscriptions::default() }
+        let proof = match session.login.is_authenticated && !session.login.user.is_open() {
+            true => Proof::Certificate,
+            false => Proof::Password(Arc::default()),
+        };
+        Self {
+            node,
+            cluster,
+            topology,
+            session,
+            unchecked: None,
+            proof,
+            subscriptions: Subscriptions::default(),
+        }
     }
 
     /// Whether the client has to log in before it may ask.
@@ -168,6 +182,7 @@ impl Client {
     fn demand_login(&mut self) -> CommandResult {
         if let Some((user, password)) = self.unchecked.take() {
             permission::log_in(&self.node, &mut self.session, user.as_deref(), &password)?;
+            self.proof = Proof::Password(hash_of(&password).into());
         }
         if self.session.login.is_authenticated { Ok(()) } else { Err(CommandError::NoAuth) }
     }
@@ -310,8 +325,11 @@ impl Client {
     /// SENTINEL FAILOVER needs the right to run FAILOVER, whatever `sentinel-auth` says.
     async fn fail_over(&mut self, arguments: Arguments<'_>) -> CommandResult {
         self.demand_login()?;
-        // The users may have changed while the request waited for an election.
-        if !permission::follow_users(&self.node, &mut self.session, platform::monotonic_ns()) {
+        // The users may have changed while the request waited for an election. And CLIENT KILL does not find
+        // this client, so its login has to end when its user is off or has another password.
+        if !permission::follow_users(&self.node, &mut self.session, platform::monotonic_ns())
+            || !self.proof.fits(&self.session.login.user)
+        {
             return Err(CommandError::NoAuth);
         }
         let id = CommandId::Failover;

@@ -18,6 +18,16 @@ pub enum Proof {
     Certificate,
 }
 
+impl Proof {
+    /// Whether a client could log in as this user with it now.
+    pub fn fits(&self, user: &User) -> bool {
+        match self {
+            Self::Password(hash) => user.accepts(hash),
+            Self::Certificate => user.is_on(),
+        }
+    }
+}
+
 /// A client's user.
 #[derive(Clone)]
 pub struct Login {
@@ -123,12 +133,7 @@ impl Session {
         let user = table.same_as_in(self.login.version, &self.login.user.name);
         let on_trial = self.login.on_trial.clone();
         let user = user.filter(|user| {
-            table.stored_since <= self.login.version
-                || match &on_trial {
-                    None => true,
-                    Some(Proof::Password(hash)) => user.accepts(hash),
-                    Some(Proof::Certificate) => user.is_on(),
-                }
+            table.stored_since <= self.login.version || on_trial.as_ref().is_none_or(|proof| proof.fits(user))
         });
         match user.filter(|user| {
             !self.login.has_ended && (Arc::ptr_eq(user, &self.login.user) || self.may_go_on_as(user))

@@ -42,6 +42,8 @@ fn no_acknowledged_write_is_lost_and_none_runs_twice_when_the_master_dies_or_fal
             let other = (master + 1) % 3;
             let mut subscriber = set.service_client(other);
             dialogue(&mut subscriber, &[("SUBSCRIBE news", "subscribe")]);
+            let mut health_check = set.client(master);
+            dialogue(&mut health_check, &[("ROLE", "master")]);
             let began = Instant::now();
             if is_killed {
                 set.kill9(master)
@@ -59,7 +61,10 @@ fn no_acknowledged_write_is_lost_and_none_runs_twice_when_the_master_dies_or_fal
             if is_killed {
                 set.restart(master)
             } else {
-                set.resume(master)
+                send(&mut health_check, "ROLE");
+                set.resume(master);
+                let role = health_check.read().unwrap().flat();
+                assert!(role.starts_with("slave"), "a master that was replaced says {role}");
             }
             set.wait_until("the old master to step down", PATIENCE, || {
                 set.is_master(master).then(String::new)
@@ -96,6 +101,8 @@ fn a_member_that_is_cut_off_closes_its_port_and_its_clients_are_given_nothing() 
     assert_eq!(web::get(metrics, "/readyz").0, 200);
 
     set.pause(2);
+    let mut operator = set.client(0);
+    send(&mut operator, "ACL SETUSER nobody");
     assert!(own.read().is_err());
     set.wait_until("the port to close", PATIENCE, || {
         TcpStream::connect(set.service_address(0)).ok().map(|_| "open".into())
@@ -103,6 +110,9 @@ fn a_member_that_is_cut_off_closes_its_port_and_its_clients_are_given_nothing() 
     assert_eq!(web::get(metrics, "/readyz").0, 503);
     dialogue(&mut set.client(0), &[("ROLE", "slave"), ("GET k", "MASTERDOWN"), ("KEYS *", "MASTERDOWN")]);
     assert!(say(&mut set.client(0), "INFO replication").contains("role:slave"));
+    operator.set_patience(PATIENCE);
+    let refusal = operator.read().unwrap();
+    assert!(refusal.is_error_code("MASTERDOWN"), "{refusal}");
 
     [1, 2].into_iter().for_each(|member| set.resume(member));
     set.wait_until("the port to serve again", PATIENCE, || {

@@ -199,3 +199,16 @@ fn a_member_that_stops_answers_every_request_that_has_run() {
     }
     set.assert_no_errors_logged();
 }
+
+#[test]
+fn a_password_that_is_set_on_the_service_port_guards_every_member() {
+    let set = ReplicaSet::formed(SUITE, "password", &[]);
+    let mut admin = set.service_client(2);
+    dialogue(&mut admin, &[("CONFIG SET requirepass secret", "OK")]);
+    for node in &set.nodes {
+        dialogue(&mut Client::connect(node.address()).unwrap(), &[("GET k", "NOAUTH")]);
+    }
+    set.wait_until("the handover", PATIENCE, || Some(say(&mut admin, "FAILOVER")).filter(|it| it != "OK"));
+    dialogue(&mut admin, &[("SET k v", "OK")]);
+    dialogue(&mut set.service_client(0), &[("GET k", "NOAUTH"), ("AUTH secret", "OK")]);
+}

@@ -70,6 +70,7 @@ fn directives_that_make_no_sense_are_refused_at_the_start() {
             "and sentinel-port are both",
         ),
         (&["--replica-set", "a", "--sentinel-port", "+10000"], "and cluster-port are both"),
+        (&["--replica-set", "a", "--sentinel-port", "+1"], "sentinel-port needs a service-port"),
     ] {
         let mut node = Node::new(SUITE.binary, directory.path(), &[]);
         assert_has(&refusal_at_start(&mut node, options, &[]), &[why]);

@@ -102,6 +102,10 @@ fn check_logins(set: &ReplicaSet) {
 
     assert!(stranger.call(&["HELLO", "3", "AUTH", "operator", "operator"]).flat().contains("proto 3"));
     assert!(stranger.call(&FAILOVER).is_ok());
+    for rules in [["off", ">operator"], ["on", "<operator"]] {
+        assert!(admin.call(&[&["ACL", "SETUSER", "operator"][..], &rules].concat()).is_ok());
+        assert!(stranger.call(&FAILOVER).is_error_code("NOAUTH"), "the login outlasts {rules:?}");
+    }
     assert!(admin.call(&["CONFIG", "SET", "login-timeout", "1"]).is_ok());
     await_close(set, &mut Client::connect(set.sentinel_address(0)).expect("a connection"), "a stranger");
 }

@@ -57,7 +57,7 @@ pub fn set_user(context: &NodeContext<'_, '_, '_>, name: &[u8], rules: Arguments
     Ok(answer_later(context, change(context.node.clone(), edit)))
 }
 
-/// CONFIG SET requirepass, once the user `default` has rules of its own.
+/// CONFIG SET requirepass on `service-port`, or once the user `default` has rules of its own.
 pub fn set_default_password(context: &NodeContext<'_, '_, '_>, password: &str) -> CommandResult<Next> {
     let rule = if password.is_empty() { "nopass".to_owned() } else { format!(">{password}") };
     set_user(context, DEFAULT.as_bytes(), &[b"resetpass", rule.as_bytes()])
