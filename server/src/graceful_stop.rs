@@ -3,7 +3,7 @@
 //! wait for it.
 
 use holdfast_cluster::Failover;
-use holdfast_cluster::view::{Health, NodeView};
+use holdfast_cluster::view::{Health, NodeView, View};
 use holdfast_replication::Handle;
 use holdfast_storage::checkpoint::pass::PassError;
 
@@ -24,8 +24,7 @@ const SUCCESSOR_AWAY_MS_MAX: u64 = 1000;
 const QUIET_MS: u64 = 300;
 /// The longest wait for clients to move. Some never learn of the new master.
 const REDIRECT_MS_MAX: u64 = 3000;
-/// The longest wait for the metadata group to take this node out of the in-sync set. The group may have no
-/// leader.
+/// The longest wait for one decision of the metadata group at a stop. The group may have no leader.
 const LEAVE_SET_MS_MAX: u64 = 1000;
 
 /// Hands a master's slots over to a replica. Does nothing on a node that serves no slots.
@@ -125,15 +124,35 @@ pub async fn take_last_checkpoint(node: &Node) {
 
 /// Leaves the in-sync set, so that the master does not wait for acknowledgements that will not come. It is
 /// the last thing that a node does while its bus runs.
+///
+/// A slow decision is waited for. If this node leads the metadata group and goes without it, all writes of
+/// the shard wait for an election, too.
 pub async fn leave_in_sync_set(node: &Node) {
     let Some(cluster) = &node.cluster else { return };
-    match platform::within_ms(LEAVE_SET_MS_MAX, cluster.leave_in_sync_set()).await {
-        Some(Ok(())) => {}
-        Some(Err(why)) => tracing::info!(why, "still in the in-sync set: the master will remove this node"),
-        None => {
-            tracing::info!("still in the in-sync set: no answer in time, the master will remove this node")
+    let until_ms = now_ms() + node.config.snapshot().shutdown_timeout * 1000;
+    let why = loop {
+        let why = match platform::within_ms(LEAVE_SET_MS_MAX, cluster.leave_in_sync_set()).await {
+            Some(Ok(())) => return,
+            Some(Err(why)) => why,
+            None => "no answer in time".into(),
+        };
+        if cluster.view().myself().is_some_and(|me| !me.in_sync) {
+            return;
         }
-    }
+        if now_ms() >= until_ms || !can_be_dropped(&cluster.view()) {
+            break why;
+        }
+        platform::sleep_ms(CHECK_PERIOD_MS).await;
+    };
+    tracing::info!(why, "still in the in-sync set: the master will remove this node");
+}
+
+/// Whether those run that take this replica out of the in-sync set: its master, and most voters.
+fn can_be_dropped(view: &View) -> bool {
+    let runs = |id| view.node(id).is_some_and(|node| node.liveness.health == Health::Fine);
+    let voters = &view.registry.voters;
+    view.myself().and_then(|me| me.replica_of).is_some_and(runs)
+        && voters.iter().filter(|voter| runs(**voter)).count() * 2 > voters.len()
 }
 
 /// Has another node vote in the metadata group in place of this one, so that more nodes can stop after it. As

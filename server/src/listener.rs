@@ -91,7 +91,7 @@ pub async fn accept_on_service_port(
 ) {
     let mut course = node.service.course.subscribe();
     let is_closed = |course: &Course| matches!(course.way, Way::Closed(_));
-    let mut has_failed = false;
+    let cannot_listen = &node.service.cannot_listen;
     while course.wait_for(|course| !is_closed(course)).await.map(drop).is_ok() {
         let config = node.config.snapshot().clone();
         let error = match bind_service_port(&config) {
@@ -106,14 +106,14 @@ pub async fn accept_on_service_port(
                         }
                     });
                 }
-                has_failed = false;
+                cannot_listen.store(false, Ordering::Relaxed);
                 course.wait_for(is_closed).await.map(drop).ok();
                 accepting.shutdown().await;
                 continue;
             }
             Err(error) => error,
         };
-        if !std::mem::replace(&mut has_failed, true) {
+        if !cannot_listen.swap(true, Ordering::Relaxed) {
             tracing::error!(error, "service-port cannot be opened; this is tried again every second");
         }
         platform::sleep_ms(1000).await;

@@ -2,7 +2,7 @@
 //! to run commands. `service/master_watch.rs` keeps it up to date.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use holdfast_ids::{Epoch, NodeId};
 use parking_lot::Mutex;
@@ -46,6 +46,8 @@ pub struct ServiceState {
     pub arrivals: Arrivals,
     /// How many workers hold published messages back until the log is committed.
     pub workers_with_messages: AtomicUsize,
+    /// The last attempt to open the port has failed. Another program may have taken it while it was closed.
+    pub cannot_listen: AtomicBool,
 }
 
 impl Default for ServiceState {
@@ -55,6 +57,7 @@ impl Default for ServiceState {
             course: watch::Sender::new(course),
             arrivals: Arrivals::default(),
             workers_with_messages: AtomicUsize::new(0),
+            cannot_listen: AtomicBool::new(false),
         }
     }
 }

@@ -494,6 +494,9 @@ fn errorstats(node: &Node, text: &mut String) {
 
 fn cluster(node: &Node, text: &mut String) {
     fields!(text, "cluster_enabled": u8::from(node.is_sharded()));
+    if node.cluster.is_some() {
+        fields!(text, "databases": node.databases.count);
+    }
     if node.replica_set().is_some() {
         let clients = node.clients.all();
         fields!(
@@ -502,6 +505,7 @@ fn cluster(node: &Node, text: &mut String) {
             "service_port_state": match node.service.course.borrow().way {
                 _ if node.config.snapshot().service_port == 0 => "off",
                 Way::Closed(_) => "closed",
+                _ if node.service.cannot_listen.load(std::sync::atomic::Ordering::Relaxed) => "failed",
                 Way::Waiting => "waiting",
                 Way::To(..) => "open",
             },

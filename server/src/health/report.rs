@@ -88,6 +88,10 @@ pub struct Figures {
     pub used_memory: u64,
     /// `maxmemory`; 0 for no limit.
     pub maxmemory: u64,
+    /// It has tried in vain to open its `service-port`.
+    pub cannot_open_service_port: bool,
+    /// Databases that its clients can select; `None` on a lone node.
+    pub databases: Option<u64>,
     /// When memory is full it evicts keys, and refuses no writes.
     pub evicts_keys: bool,
     /// Free bytes on the disk of its log.

@@ -63,6 +63,8 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
             state(node, nodes),
             vote(node),
             keys_without_slots(node),
+            service_port(node),
+            databases(node, nodes),
             memory(node),
             disk(node),
             slow_disk(node),
@@ -140,6 +142,13 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
         () if is_down(Cause::SlotUnassigned) && nodes.len() == 1 => {
             "it is in no cluster: holdfast cluster create, or add it to one: holdfast cluster add"
         }
+        // A member that is joining may not know the master yet.
+        () if is_down(Cause::SlotUnassigned)
+            && node.is_of_replica_set
+            && nodes.iter().any(|node| !node.slots.is_empty()) =>
+        {
+            "nothing if it has just joined; else its log says why"
+        }
         () if is_down(Cause::SlotUnassigned) && node.is_of_replica_set => {
             "the replica set has no master: holdfast cluster create, with all its members"
         }
@@ -176,6 +185,28 @@ fn keys_without_slots(node: &Node) -> Found {
         what,
         "CLUSTER FORGET of its shard's nodes sets them aside; FLUSHALL there deletes them".to_owned(),
     ))
+}
+
+fn service_port(node: &Node) -> Found {
+    node.figures.as_ref()?.cannot_open_service_port.then(|| {
+        let what = "it cannot open its service-port: clients may reach another program there";
+        (what.to_owned(), "stop the program that has the port; the node opens it by itself".to_owned())
+    })
+}
+
+/// A replica copies all databases, but as master it lets clients select only as many as it is configured for.
+fn databases(node: &Node, nodes: &[Node]) -> Found {
+    let count = |node: &Node| node.figures.as_ref().filter(|_| !node.is_witness)?.databases;
+    let (own, most) = (count(node)?, nodes.iter().filter_map(count).max()?);
+    let directive = if node.is_of_replica_set { "databases" } else { "cluster-databases" };
+    (own < most).then(|| {
+        (
+            format!(
+                "it has {directive} {own}, others have {most}: while it is master, no client reaches the rest"
+            ),
+            format!("restart it with {directive} {most}"),
+        )
+    })
 }
 
 fn memory(node: &Node) -> Found {

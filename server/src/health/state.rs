@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_ids::Cause;
 use serde::Serialize;
 
-use super::node_line::{Fields, NodeLine, parse_parts};
+use super::node_line::{Fields, NodeLine, address_text, parse_parts};
 use super::report::{
     ANOTHER_NODE, Archive, CUT_OFF, Figures, HANGS, HANGS_FIELD, LACKS_WRITES, NOT_PROMOTED, Node,
     OTHER_PASSWORD, Problem, ReplicaSet, Shard, TOO_FEW_REPLICAS,
@@ -142,7 +142,13 @@ impl ClusterState {
                 format!("{there} of {} voters answer and can vote, which is no majority", voting.len());
             (!has_majority).then_some(reason)
         };
-        let list = |name: &str| get(name).split_terminator(',').map(str::to_owned).collect();
+        // A node learns its own host only from other members.
+        let own_host = lines.iter().find(|line| line.has("myself")).map_or("", |line| &line.host);
+        let with_host = |address: &str| match address.strip_prefix(':').and_then(|port| port.parse().ok()) {
+            Some(port) => address_text(own_host, port),
+            None => address.to_owned(),
+        };
+        let list = |name: &str| get(name).split_terminator(',').map(with_host).collect();
         let replica_set = info.get("cluster_replica_set").map(|name| ReplicaSet {
             name: name.clone(),
             service_addresses: list("cluster_service_addresses"),
@@ -296,6 +302,8 @@ pub fn figures(own: &Fields) -> Figures {
     Figures {
         used_memory: number("used_memory").unwrap_or(0),
         maxmemory: number("maxmemory").unwrap_or(0),
+        cannot_open_service_port: text("service_port_state") == "failed",
+        databases: number("databases"),
         evicts_keys: own.get("maxmemory_policy").is_some_and(evicts),
         disk_free_bytes: number("disk_free_bytes"),
         checkpoint_needs_bytes: number("checkpoint_needs_bytes"),

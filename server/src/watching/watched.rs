@@ -119,7 +119,11 @@ impl Watched {
                 .or_else(|| why_of_no_use(node))
                 .or_else(|| match node.service.course.borrow().way {
                     Way::Closed(why) => node.replica_set().map(|_| why),
-                    _ => None,
+                    _ => node
+                        .service
+                        .cannot_listen
+                        .load(Ordering::Relaxed)
+                        .then_some("service-port cannot be opened"),
                 }),
         }
     }

@@ -198,6 +198,14 @@ fn two_copies_and_a_witness_lose_nothing_whichever_is_killed() {
         (!waits).then_some(text)
     });
     assert_has(&set.ask(0, &["CLUSTER", "FAILOVER", "FORCE"]).to_string(), &["out of sync"]);
+    let (all, at) = (set.addresses(), format!("--port {}", set.nodes[2].port));
+    for (command, why) in [
+        (format!("remove {} {at}", all[1]), "a master that has failed"),
+        (format!("add {} {at}", all[0]), "nothing to copy from"),
+        (format!("accept-loss {}", all[2]), "is a witness"),
+    ] {
+        assert_has(&tool(&format!("cluster {command}")).unwrap_err(), &[why]);
+    }
     set.restart(1);
     write(&set, 1, 4);
     assert_eq!(set.wait_until_settled(), 1);
@@ -224,6 +232,54 @@ fn two_copies_and_a_witness_lose_nothing_whichever_is_killed() {
     let as_cluster =
         ["--replica-set", "", "--service-port", "0", "--sentinel-port", "0", "--cluster-enabled", "yes"];
     assert_has(&refusal_at_start(&mut set.nodes[0], &as_cluster, &[]), &["started with no `replica-set`"]);
+}
+
+#[test]
+fn tools_say_what_members_lack_and_one_that_stops_waits_for_a_slow_master() {
+    let options = ["--cluster-node-timeout", "30000", "--shutdown-timeout", "60"];
+    let mut set = ReplicaSet::stopped(SUITE, "lacking", 3, &options);
+    let metrics_port = free_port();
+    set.nodes[0].add_options(&["--databases", "32"]);
+    set.nodes[2].add_options(&["--metrics-port", &metrics_port.to_string()]);
+    set.restart_all();
+    let all = set.addresses();
+    let at = format!("--port {}", set.nodes[0].port);
+    let status = || tool(&format!("status {at}")).unwrap_or_else(|text| text);
+    assert_has(&status(), &[&set.service_address(0).to_string()]);
+    for command in
+        [format!("cluster add {} {at}", all[1]), format!("import --follow --from {} --to {}", all[1], all[0])]
+    {
+        assert_has(&tool(&command).unwrap_err(), &["run holdfast cluster create"]);
+    }
+    // As an old Redis would that starts while the port is closed.
+    let other_program = std::net::TcpListener::bind(set.service_address(2)).expect("the port is closed");
+    set.form();
+    assert_has(&status(), &["PROBLEM", &format!("{}: it has databases 16, others have 32", all[1])]);
+    let until_readyz_says = |text: &str| {
+        set.wait_until(text, PATIENCE, || {
+            Some(web::get(metrics_port, "/readyz").1).filter(|it| it.trim() != text)
+        });
+    };
+    until_readyz_says("service-port cannot be opened");
+    assert_has(&status(), &[&format!("{}: it cannot open its service-port", all[2])]);
+    drop(other_program);
+    until_readyz_says("ok");
+
+    // A replica that went without the decision would leave the writes waiting for it.
+    let before = set.nodes[1].log().len();
+    set.pause(0);
+    set.nodes[1].signal(libc::SIGTERM);
+    set.wait_until("its last checkpoint", PATIENCE, || {
+        let log = set.nodes[1].log();
+        let is_done = log[before..]
+            .split_once("stopping")
+            .is_some_and(|(_, rest)| rest.lines().skip(1).any(|line| line.contains("checkpoint")));
+        (!is_done).then_some(log)
+    });
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    set.resume(0);
+    assert!(set.nodes[1].wait().success());
+    assert!(!set.nodes[1].log().contains("still in the in-sync set"), "{}", set.nodes[1].log());
 }
 
 #[test]

@@ -5,7 +5,7 @@
 use std::io::{BufRead, Write};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use holdfast_server::time::utc;
 use holdfast_storage::platform::clock;
@@ -45,13 +45,18 @@ pub fn accept_loss(
     let login = &arguments.login;
     let mut node = NodeClient::connect(&host, port, login)?;
     node.set_answer_timeout(ANSWER_TIMEOUT)?;
+    let nodes = node.cluster_nodes()?;
+    let own = nodes.iter().find(|line| line.has("myself")).context("the node does not know itself")?;
+    ensure!(
+        !own.has("witness"),
+        "{} is a witness, and has no data to lead with: name a replica",
+        arguments.node
+    );
     let fields = node.fields(&COMMAND[..4])?;
     let newest_ms: u64 = fields
         .get("newest_write_ms")
         .and_then(|number| number.parse().ok())
         .context("the node does not say how new its data are")?;
-    let nodes = node.cluster_nodes()?;
-    let own = nodes.iter().find(|line| line.has("myself")).context("the node does not know itself")?;
     let master = nodes.iter().find(|line| Some(&line.id) == own.master.as_ref()).unwrap_or(own);
     let (address, own_slots) = (&arguments.node, master.slots.join(" "));
     match newest_ms {

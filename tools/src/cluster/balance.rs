@@ -127,6 +127,17 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         !(is_witness && *replica),
         "{node} has `witness yes`, so it cannot be a replica: leave out --replica"
     );
+    if is_replica_set {
+        let lines = known.cluster_nodes()?;
+        let master = lines.iter().find(|line| !line.slots.is_empty()).with_context(|| {
+            format!("{} is in no replica set that is formed. Nothing was changed. Name a member, or run holdfast cluster create", known.address)
+        })?;
+        ensure!(
+            is_witness || !master.has("fail"),
+            "the master {} has failed, so there is nothing to copy from. Nothing was changed. `holdfast status` says how to go on",
+            master.address()
+        );
+    }
     let is_member = |known: &mut NodeClient| -> Result<bool> {
         let nodes = known.cluster_nodes()?;
         Ok(nodes.iter().any(|node| node.id == id))

@@ -32,6 +32,11 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     let mut known = connect(cluster)?;
     let (lines, is_replica_set) = (known.cluster_nodes()?, known.replica_set()?.is_some());
     let leaving = find(&lines, node)?;
+    ensure!(
+        leaving.slots.is_empty() || !leaving.has("fail"),
+        "{node} is a master that has failed, and no replica has taken over: it may have the only copy of the newest writes. \
+         `holdfast status` says how to go on"
+    );
     let first = match is_replica_set {
         true => "First let a replica take over: CLUSTER FAILOVER on that replica",
         false => "First give its slots away: holdfast cluster drain",

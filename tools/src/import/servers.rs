@@ -182,6 +182,7 @@ impl Servers {
             );
             slots.iter().for_each(|slot| owners[usize::from(slot % SLOT_COUNT)] = index as u16);
         }
+        ensure!(!masters.is_empty(), "{address} has no master yet: first run holdfast cluster create");
         ensure!(!owners.contains(&u16::MAX), "not all slots have a master, says {address}");
         let masters = masters.iter().map(|(_, master)| master.address()).collect();
         let is_cluster = node.replica_set()?.is_none();
