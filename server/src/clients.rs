@@ -205,6 +205,12 @@ impl ClientInfo {
         !ties.into_iter().any(|tie| tie.load(Ordering::Relaxed))
     }
 
+    /// Whether its session is leaving a master, or waits for one.
+    pub fn is_between_masters(&self) -> bool {
+        let has_none = self.stay.epoch().is_none() && self.is_logged_in.load(Ordering::Relaxed);
+        self.is_of_service_port && (has_none || self.stay.is_recalled())
+    }
+
     /// Has its session leave its master between two commands, if `is_over` says so of that master's epoch.
     pub fn recall(&self, is_over: impl Fn(Epoch) -> bool) {
         let recalled = |state: u64| Stay::epoch_of(state).filter(|it| is_over(*it)).map(|_| state | 1);

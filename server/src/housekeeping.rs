@@ -253,11 +253,13 @@ fn close_idle_clients(node: &Node) {
     }
     let now_ms = platform::wall_clock_ms();
     for client in node.clients.all() {
-        let idle_ms = now_ms.saturating_sub(client.last_command_at_ms.load(Relaxed));
-        // A client that waits for an answer, or is subscribed, is not idle. Of a forwarded one only the
-        // master knows that.
-        let is_spared = client.is_waiting.load(Relaxed) || client.is_forwarded.load(Relaxed);
-        if idle_ms > timeout_ms && !is_spared && !client.is_subscriber() {
+        // A client that waits for an answer or for a master, or is subscribed, is not idle. Of a forwarded
+        // one only the master knows that.
+        let is_spared = client.is_waiting.load(Relaxed)
+            || client.is_forwarded.load(Relaxed)
+            || client.is_subscriber()
+            || client.is_between_masters();
+        if !is_spared && now_ms.saturating_sub(client.last_command_at_ms.load(Relaxed)) > timeout_ms {
             client.kill();
         }
     }

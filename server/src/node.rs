@@ -349,7 +349,9 @@ impl Node {
 
     /// Whether the node searches for expired keys now.
     pub fn active_expiry(&self) -> bool {
-        let is_held_back = self.pause.wait_if_held(true, platform::wall_clock_ms()).is_some();
+        // After a handover, subscribers that are still on their way would miss the events.
+        let is_held_back = self.pause.wait_if_held(true, platform::wall_clock_ms()).is_some()
+            || self.service.arrivals.are_awaited();
         self.active_expiry.load(Ordering::Relaxed) && self.may_expire() && !is_held_back
     }
 

@@ -87,6 +87,11 @@ impl Arrivals {
         self.open_epoch.load(Ordering::Acquire) == epoch.0 + 1
     }
 
+    /// Whether subscribers may still arrive, and count as having missed nothing.
+    pub fn are_awaited(&self) -> bool {
+        self.awaited.lock().epoch.is_some()
+    }
+
     /// Ends with the next change.
     pub fn changed(&self) -> OwnedNotified {
         self.changed.clone().notified_owned()

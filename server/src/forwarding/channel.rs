@@ -1,7 +1,7 @@
 //! One client's bytes on a link. Both ends are alike. A side sends only as much as the other has room for, so
 //! a slow client holds up no other client of the link, and the link's buffers have a bound.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
@@ -71,6 +71,8 @@ pub enum Last {
 pub struct Channel {
     /// The client's entry on this node.
     pub client: Arc<ClientInfo>,
+    /// [`Kind::ReadAhead`] has arrived.
+    pub may_read_ahead: Cell<bool>,
     number: u64,
     outbox: Rc<Outbox>,
     state: RefCell<State>,
@@ -106,7 +108,7 @@ impl Channel {
         let received = VecDeque::new();
         let state =
             State { received, taken: 0, credit: CREDIT_BYTES, is_widened: false, last: None, waiting: None };
-        Rc::new(Self { client, number, outbox, state: RefCell::new(state) })
+        Rc::new(Self { client, may_read_ahead: Cell::new(false), number, outbox, state: RefCell::new(state) })
     }
 
     /// Its number on its link.

@@ -47,6 +47,9 @@ pub enum Kind {
     Handover = 10,
     /// The link still works. Both sides send it from time to time while the link has channels.
     Alive = 11,
+    /// The first answer to [`Kind::Recall`] if the client has logged in: its further input may be read and
+    /// kept for the next master. A stranger gets no memory for that.
+    ReadAhead = 12,
 }
 
 /// One message.
@@ -73,8 +76,20 @@ impl<'a> Message<'a> {
     /// Takes the first message off a frame's body. `None`: it is cut short, or of an unknown kind.
     pub fn read(frame: &mut &'a [u8]) -> Option<Self> {
         use Kind::*;
-        const KINDS: [Kind; 11] =
-            [Open, Data, Credit, End, Recall, Return, Close, LoadedScript, EvaluatedScript, Handover, Alive];
+        const KINDS: [Kind; 12] = [
+            Open,
+            Data,
+            Credit,
+            End,
+            Recall,
+            Return,
+            Close,
+            LoadedScript,
+            EvaluatedScript,
+            Handover,
+            Alive,
+            ReadAhead,
+        ];
         let (number, rest) = frame.split_first()?;
         let kind = *KINDS.get(usize::from(*number).checked_sub(1)?)?;
         let (channel, rest) = rest.split_first_chunk()?;
@@ -189,7 +204,7 @@ pub struct MovedWait {
 pub struct Handover {
     /// Its epoch.
     pub epoch: u64,
-    /// How many sessions with subscriptions are going to move.
+    /// How many sessions with subscriptions are going to move. It is sent again when one has disconnected.
     pub subscribers: u64,
 }
 

@@ -102,6 +102,8 @@ async fn find_master(
             biased;
             reached = reach => match reached {
                 Some((epoch, link)) => {
+                    // `timeout` must not hit a subscriber or a blocked client before it is one again.
+                    info.note_activity();
                     // A later change of the way finds the stay, and recalls it.
                     info.stay.set(Some(epoch));
                     if course.borrow().way == way {
@@ -137,7 +139,8 @@ async fn forward(
     let opening =
         body::encode(&Opening { id, address, local_address, connected_at_ms, epoch: epoch.0, start });
     channel.send(Kind::Open, &opening.ok()?);
-    let mut requests = Requests { worker, input, channel, unsent: unread.into(), sent_last: None };
+    let (unsent, ahead) = (unread.into(), Vec::new());
+    let mut requests = Requests { worker, input, channel, unsent, ahead, is_over: false, sent_last: None };
     let killed_or_sent = poll_fn(|context| requests.poll_send(context));
     let returned = tokio::select! {
         biased;
@@ -148,6 +151,8 @@ async fn forward(
         .inspect_err(|error| tracing::warn!(%error, "a session that a master has returned cannot be read"))
         .ok()?;
     carried.unread.extend_from_slice(&requests.unsent);
+    carried.unread.append(&mut requests.ahead);
+    outlet.info.query_buffer_bytes.store(0, Ordering::Relaxed);
     Some(carried)
 }
 
@@ -158,6 +163,10 @@ struct Requests<'a> {
     channel: &'a Channel,
     /// Input that was read before this stay.
     unsent: Bytes,
+    /// Input that was read after the recall, for the next stay.
+    ahead: Vec<u8>,
+    /// The end of the input was read after the recall. The next stay reads it again.
+    is_over: bool,
     /// [`Kind::End`] or [`Kind::Recall`], once that is sent.
     sent_last: Option<Kind>,
 }
@@ -190,6 +199,25 @@ impl Requests<'_> {
             }
             shared.clear();
             client.note_activity();
+        }
+        self.poll_read_ahead(context)
+    }
+
+    /// A recalled session leaves when its client has taken the replies, and many clients take none before
+    /// they have sent their whole pipeline. Never ready.
+    fn poll_read_ahead(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        while self.channel.may_read_ahead.get() && !self.is_over {
+            let bytes = self.unsent.len() + self.ahead.len();
+            self.channel.client.query_buffer_bytes.store(bytes, Ordering::Relaxed);
+            if bytes >= self.worker.node.config.snapshot().client_query_buffer_limit {
+                break;
+            }
+            let mut shared = self.worker.input.borrow_mut();
+            shared.reserve(READ_BYTES);
+            let read = std::task::ready!(pin!(self.input.read_buf(&mut *shared)).poll(context));
+            self.is_over = read.unwrap_or(0) == 0;
+            self.ahead.extend_from_slice(&shared);
+            shared.clear();
         }
         Poll::Pending
     }

@@ -50,6 +50,9 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
             channel.on_last(Last::End);
         }
         (Kind::Recall, Some(channel)) => {
+            if channel.client.is_logged_in.load(Ordering::Relaxed) {
+                channel.send(Kind::ReadAhead, &[]);
+            }
             channel.on_last(Last::Recall);
             channel.client.recall(|_| true);
         }

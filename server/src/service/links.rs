@@ -114,6 +114,13 @@ impl Links {
             let last = match message.kind {
                 Kind::Return => Last::Return(frame.slice_ref(message.body)),
                 Kind::Close => Last::Close,
+                Kind::ReadAhead => {
+                    if let Some(channel) = link.channel_of(message) {
+                        channel.may_read_ahead.set(true);
+                        channel.client.wake.send();
+                    }
+                    return Ok(());
+                }
                 kind => return Err(format!("it has sent an unexpected message ({kind:?})")),
             };
             link.channel_of(message).into_iter().for_each(|channel| channel.on_last(last.clone()));

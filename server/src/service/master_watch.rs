@@ -15,7 +15,7 @@ use holdfast_ids::{Epoch, NodeId};
 use tokio::task::JoinSet;
 
 use super::client::ELECTION_MS_MAX;
-use super::succession;
+use super::succession::{self, ARRIVAL_MS_MAX};
 use crate::clients::ClientInfo;
 use crate::node::Node;
 use crate::platform::sabotage::{self, Switch};
@@ -27,9 +27,6 @@ use crate::{platform, route};
 const SUSPECTED_MS_MAX: u64 = 2000;
 /// A recalled session that has not left after this time is closed: its client takes no replies.
 const MOVE_MS_MAX: u64 = 10_000;
-/// A new master waits this long for its predecessor's scripts and subscribers, and for
-/// `min-replicas-to-write`.
-const ARRIVAL_MS_MAX: u64 = 1000;
 /// A member that stops waits this long for its clients to get their last replies.
 const STOP_MS_MAX: u64 = 5000;
 /// A member that stops closes a connection when nothing has gone over it for this time. Between the commands

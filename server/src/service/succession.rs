@@ -18,6 +18,11 @@ use crate::scripts::Sha;
 
 /// Pause between two looks at whether this master still runs commands.
 const CHECK_PERIOD_MS: u64 = 1;
+/// Pause between two looks for subscribers that have disconnected.
+const RECOUNT_PERIOD_MS: u64 = 10;
+/// A new master waits this long for its predecessor's scripts and subscribers, and for
+/// `min-replicas-to-write`.
+pub(super) const ARRIVAL_MS_MAX: u64 = 1000;
 
 /// Does that for the handover that ends `epoch`. If it fails, the successor begins after a time, without.
 pub(super) async fn brief(node: Arc<Node>, successor: NodeId, epoch: Epoch) {
@@ -39,18 +44,51 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
         while node.store.slots().are_open_to_commands() {
             platform::sleep_ms(CHECK_PERIOD_MS).await;
         }
-        let will_move = |client: &&Arc<ClientInfo>| {
+        let will_move = |client: &Arc<ClientInfo>| {
             let is_here = client.stay.epoch() == Some(epoch) && !client.is_forwarded.load(Ordering::Relaxed);
             is_here && client.is_subscriber() && client.can_move()
         };
-        node.clients.all().iter().filter(will_move).count() as u64
+        node.clients.all().into_iter().filter(will_move).collect::<Vec<_>>()
     };
     let (connection, subscribers) = tokio::join!(biased; connect, count);
     let mut connection = connection?;
     send_scripts(node, &mut connection.writer, &mut sent).await?;
-    let handover =
-        body::encode(&Handover { epoch: epoch.0, subscribers }).map_err(|error| error.to_string())?;
-    send(&mut connection.writer, Kind::Handover, &handover).await
+    announce(&mut connection.writer, epoch, subscribers.len()).await?;
+    let successor_has_begun = async {
+        // The node has the sender.
+        let mut course = node.service.course.subscribe();
+        course.wait_for(|course| course.successor != Some(successor)).await.map(drop).ok();
+        platform::sleep_ms(ARRIVAL_MS_MAX).await;
+    };
+    tokio::select! {
+        biased;
+        () = successor_has_begun => {}
+        recounted = recount(&mut connection.writer, epoch, subscribers) => if let Err(why) = recounted {
+            tracing::info!(%successor, why, "the successor may wait for a subscriber that has disconnected");
+        },
+    }
+    Ok(())
+}
+
+/// Corrects the number whenever a subscriber's connection ends here. All clients would wait for it otherwise.
+async fn recount(
+    writer: &mut BusWriter,
+    epoch: Epoch,
+    mut subscribers: Vec<Arc<ClientInfo>>,
+) -> Result<(), String> {
+    while let announced @ 1.. = subscribers.len() {
+        platform::sleep_ms(RECOUNT_PERIOD_MS).await;
+        subscribers.retain(|client| !client.killed.load(Ordering::Acquire));
+        if subscribers.len() < announced {
+            announce(writer, epoch, subscribers.len()).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn announce(writer: &mut BusWriter, epoch: Epoch, subscribers: usize) -> Result<(), String> {
+    let handover = Handover { epoch: epoch.0, subscribers: subscribers as u64 };
+    send(writer, Kind::Handover, &body::encode(&handover).map_err(|error| error.to_string())?).await
 }
 
 async fn send_scripts(

@@ -1,10 +1,11 @@
 //! A planned failover is invisible: connections move to the new master with all that they have.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use holdfast_tests::client::{Client, Reply};
 use holdfast_tests::cluster::PATIENCE;
+use holdfast_tests::cluster_view::info_number;
 use holdfast_tests::replica_set::ReplicaSet;
 
 use crate::SUITE;
@@ -164,6 +165,80 @@ fn busy_clients_get_no_error_miss_no_message_and_run_nothing_twice() {
         is_over.store(true, Ordering::Relaxed);
     });
     set.assert_no_errors_logged();
+}
+
+/// More than the sockets and the link take from a master whose client does not read, bytes.
+const STALLING_BYTES: usize = 6 << 20;
+
+/// Asks for a reply that keeps the session with its master until the client reads.
+fn stall(set: &ReplicaSet, client: &mut Client) {
+    send(client, &format!("EVAL return~~string.rep('x',{STALLING_BYTES}) 0"));
+    set.wait_until("the reply to be under way", PATIENCE, || {
+        let list = set.ask(set.master(), &["CLIENT", "LIST"]).flat();
+        (!list.contains("cmd=eval")).then_some(list)
+    });
+}
+
+#[test]
+fn a_client_that_sends_its_whole_pipeline_before_it_reads_moves() {
+    let set = ReplicaSet::formed(SUITE, "pipeline", &[]);
+    let mut client = set.service_client(2);
+    stall(&set, &mut client);
+    set.hand_over_to(1);
+    let key = "k".repeat(60_000);
+    (0..200).for_each(|_| client.send(&["EXISTS", &key]).expect("the member goes on reading"));
+    assert_eq!(client.read().unwrap().text().len(), STALLING_BYTES);
+    (0..200).for_each(|_| assert_eq!(client.read().unwrap(), Reply::Integer(0)));
+}
+
+#[test]
+fn a_successor_takes_no_client_for_idle_and_expires_no_key_behind_a_subscribers_back() {
+    let set = ReplicaSet::formed(SUITE, "successor", &["--notify-keyspace-events", "Ex"]);
+    let (mut busy, mut slow) = (set.service_client(1), set.service_client(0));
+    let id = say(&mut busy, "CLIENT ID");
+    dialogue(&mut slow, &[("HELLO 3", ""), ("SUBSCRIBE __keyevent@0__:expired", "subscribe")]);
+    stall(&set, &mut slow);
+    std::thread::sleep(Duration::from_secs(2));
+    let began = Instant::now();
+    dialogue(&mut busy, &[("DEBUG SET-ACTIVE-EXPIRE 0", "OK"), ("SET k v PX 1", "OK")]);
+    set.hand_over_to(1);
+    set.wait_until("the key to expire", PATIENCE, || {
+        let count = info_number(set.nodes[1].address(), "expired_keys").ok();
+        (count != Some(1)).then(|| format!("{count:?}"))
+    });
+    // It is told, or its closed connection says that it may have missed something.
+    let mut heard = || {
+        slow.read()?;
+        slow.try_call(&["PING"])
+    };
+    assert!(heard().map_or(true, |reply| reply.flat().starts_with("message")), "an event was missed");
+
+    let mut line = String::new();
+    set.wait_until("the session to arrive", PATIENCE, || {
+        line = set.ask(1, &["CLIENT", "LIST", "ID", &id]).flat();
+        (!line.contains("flags=N")).then(|| line.clone())
+    });
+    let idle_s: u64 = line.split(' ').find_map(|field| field.strip_prefix("idle=")?.parse().ok()).unwrap();
+    assert!(idle_s <= began.elapsed().as_secs() + 1, "`timeout` would count from the connect: {line}");
+}
+
+#[test]
+fn a_successor_does_not_wait_for_a_subscriber_that_has_disconnected() {
+    let set = ReplicaSet::formed(SUITE, "gone", &[]);
+    let waits = |member: usize| set.nodes[member].log().matches("have not all arrived").count();
+    // On a busy machine the successor's patience may end for other reasons.
+    let has_not_waited = (0..6).any(|round| {
+        let (master, successor) = (round % 3, (round + 1) % 3);
+        let (mut slow, waits_before) = (set.service_client(master), waits(successor));
+        dialogue(&mut slow, &[("HELLO 3", ""), ("SUBSCRIBE news", "subscribe")]);
+        stall(&set, &mut slow);
+        set.hand_over_to(successor);
+        drop(slow);
+        dialogue(&mut set.service_client(successor), &[("PING", "PONG")]);
+        set.wait_until_settled();
+        waits(successor) == waits_before
+    });
+    assert!(has_not_waited);
 }
 
 #[test]
