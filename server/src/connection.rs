@@ -135,6 +135,7 @@ pub async fn run_session(
     if let Ok(Some(carried)) = ended {
         return Some((input, *carried));
     }
+    outlet.hang_up();
     node.monitors.remove(info);
     info.killed.store(true, Ordering::Relaxed);
     node.tracking.end(info.id);

@@ -219,6 +219,14 @@ impl Outlet {
         self.info.wake.send();
     }
 
+    /// Tells the client that its connection has ended. The gate keeps an outlet with held replies, and so its
+    /// socket, until the log has come that far. On a master that is cut off it never does.
+    pub fn hang_up(&self) {
+        if let (true, ToClient::Socket(socket)) = (self.output.borrow().is_held, &self.stream) {
+            socket.shut_down();
+        }
+    }
+
     /// Drops all output at the end of the connection. Replies that are still held are never sent.
     pub fn close(&self) {
         let mut output = self.output.borrow_mut();

@@ -11,7 +11,7 @@ use holdfast_tests::replica_set::ReplicaSet;
 use holdfast_tests::web;
 
 use crate::SUITE;
-use crate::one_redis::{dialogue, say, send, wait_for_blocked};
+use crate::one_redis::{assert_closed, dialogue, say, send, wait_for_blocked};
 
 #[test]
 fn no_acknowledged_write_is_lost_and_none_runs_twice_when_the_master_dies_or_falls_silent() {
@@ -50,7 +50,7 @@ fn no_acknowledged_write_is_lost_and_none_runs_twice_when_the_master_dies_or_fal
             } else {
                 set.pause(master)
             }
-            assert!(subscriber.read().is_err(), "the subscriber learns of the gap");
+            assert_closed(&mut subscriber);
             // These connect while there is no master.
             let (mut gives_up, mut waits) = (set.service_client(other), set.service_client(other));
             send(&mut gives_up, "SET abandoned yes");
@@ -103,7 +103,9 @@ fn a_member_that_is_cut_off_closes_its_port_and_its_clients_are_given_nothing() 
     set.pause(2);
     let mut operator = set.client(0);
     send(&mut operator, "ACL SETUSER nobody");
-    assert!(own.read().is_err());
+    // Its reply waits for a replica, and so for ever.
+    send(&mut own, "SET k v");
+    assert_closed(&mut own);
     set.wait_until("the port to close", PATIENCE, || {
         TcpStream::connect(set.service_address(0)).ok().map(|_| "open".into())
     });

@@ -9,7 +9,7 @@ use holdfast_tests::cluster_view::info_number;
 use holdfast_tests::replica_set::ReplicaSet;
 
 use crate::SUITE;
-use crate::one_redis::{dialogue, say, send, wait_for_blocked};
+use crate::one_redis::{assert_closed, dialogue, say, send, wait_for_blocked};
 
 /// The clients of one member, each in another state.
 struct Clients {
@@ -264,7 +264,7 @@ fn a_member_that_stops_answers_every_request_that_has_run() {
             set.stop(member);
             counting.into_iter().map(|thread| thread.join().unwrap()).sum()
         });
-        assert!(blocked.read().is_err());
+        assert_closed(&mut blocked);
         dialogue(
             &mut stays,
             &[("GET n", &answered.to_string()), ("LPUSH jobs one", "1"), ("LLEN jobs", "1")],

@@ -32,6 +32,12 @@ pub fn dialogue(client: &mut Client, lines: &[(&str, &str)]) {
     }
 }
 
+/// The connection must end before anything more comes.
+pub fn assert_closed(client: &mut Client) {
+    let error = client.read().expect_err("the connection is closed");
+    assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "the connection stays open");
+}
+
 /// Waits until a member has this many blocked clients.
 pub fn wait_for_blocked(set: &ReplicaSet, member: usize, count: u64) {
     set.wait_until("blocked clients", PATIENCE, || {
