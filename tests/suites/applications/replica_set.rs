@@ -297,8 +297,14 @@ fn through_faults_of_the_network(has_timeouts: bool) {
 
     // The silent machine has the master, and the first Sentinel in the applications' lists.
     network.unplug(0).expect("the kernel allows it");
-    let times = if has_timeouts { trial.await_new_jobs() } else { trial.times_to_new_jobs(SILENCE) };
+    let times = trial.times_to_new_jobs(if has_timeouts { 2 * SILENCE } else { SILENCE });
     trial.print_times("a silent machine", &times);
+    for (queue, time) in trial.queues.iter().zip(&times) {
+        // We have found no setting with which Celery's worker gets over a silent Sentinel in good time.
+        let may_wait =
+            queue.name == "Celery by Sentinel" || !has_timeouts && queue.name.ends_with("by Sentinel");
+        assert!(time.is_some() || may_wait, "{} stands still", queue.name);
+    }
     network.end_all_faults().expect("the kernel allows it");
     trial.judge_failure("a silent machine");
 
