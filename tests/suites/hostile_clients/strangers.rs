@@ -28,7 +28,8 @@ fn clients_without_the_password_cannot_occupy_much_memory() {
         assert!(honest.call(&["PING"]).is_pong());
         let grown_kib = server.resident_kib().saturating_sub(before_kib);
         if !server.is_redis() {
-            assert!(grown_kib < 8 * 1024, "20 strangers take {grown_kib} KiB");
+            let limit_kib = 8 * 1024 * server.nodes().count() as u64;
+            assert!(grown_kib < limit_kib, "{}: 20 strangers take {grown_kib} KiB", server.name());
         }
         drop(strangers);
         server.wait_until_others_are_gone(&mut honest, "HELLO without the password");
