@@ -6,11 +6,12 @@ use holdfast_tests::cluster::{redis_cli, slot_of, text_of, wait_for};
 use holdfast_tests::long_run::is_long_run;
 use holdfast_tests::peers::Family;
 use holdfast_tests::process::Node;
+use holdfast_tests::replica_set::ReplicaSet;
 
 use crate::contents::{Details, assert_same};
 use crate::support::{
-    PATIENCE, Writer, all_peers, call, details, import, lone_node, masters, play, server, target_cluster,
-    wait_for_answer,
+    PATIENCE, SUITE, Writer, all_peers, call, details, import, lone_node, masters, play, server,
+    target_cluster, wait_for_answer,
 };
 
 fn follow(follower: &Node, node: &Node) {
@@ -104,18 +105,24 @@ fn followers_of_a_shard_go_on_after_failovers_without_a_new_file() {
 #[test]
 fn a_follower_that_has_more_than_the_new_master_gets_a_new_file() {
     let Some(peer) = all_peers().pop() else { return };
-    let (old, new, follower) = (lone_node("ahead"), lone_node("behind"), server(&peer, "ahead", &[]));
-    call(&old, "SET k 0");
-    follow(&new, &old);
-    follow(&follower, &old);
-    call(&old, "SET k 1");
-    wait_for_answer(&new, "GET k", "1");
-    assert_eq!(call(&new, "REPLICAOF NO ONE"), "OK");
+    let (mut set, follower) =
+        (ReplicaSet::master_and_spare(SUITE, "behind", &[]), server(&peer, "ahead", &[]));
+    call(&set.nodes[0], "SET k 0");
+    set.join(1);
+    follow(&follower, &set.nodes[0]);
+    call(&set.nodes[0], "SET k 1");
+    set.wait_caught_up(0, 1);
+    // The replica goes its own way.
+    set.stop(1);
+    set.nodes[1].add_options(&["--replica-set", "", "--service-port", "0", "--sentinel-port", "0"]);
+    set.restart(1);
+    let (old, new) = (&set.nodes[0], &set.nodes[1]);
+    assert_eq!(call(new, "REPLICAOF NO ONE"), "OK");
     // The same number of bytes in both streams.
-    assert_eq!([call(&old, "SET a 1"), call(&new, "SET b 1"), call(&new, "SET c 1")], ["OK"; 3]);
+    assert_eq!([call(old, "SET a 1"), call(new, "SET b 1"), call(new, "SET c 1")], ["OK"; 3]);
     wait_for_answer(&follower, "GET a", "1");
-    follow(&follower, &new);
-    assert_eq!(assert_same("the new master's keys", &[&new], &[&follower], details(&peer)), 3);
+    follow(&follower, new);
+    assert_eq!(assert_same("the new master's keys", &[new], &[&follower], details(&peer)), 3);
 }
 
 #[test]
