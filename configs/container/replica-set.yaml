@@ -1,14 +1,11 @@
 # A replica set on one machine, to try holdfast and to develop against it. It survives the loss of a container, not of the machine.
-# docs/containers.md has the commands. In this network the name "redis" stands for all three members.
+# docs/containers.md has the commands. In this network a:6379, b:6379 and c:6379 all lead to the master.
 x-member: &member
   image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.0.0}
   restart: unless-stopped
   # A master hands over and takes a checkpoint before it stops.
   stop_grace_period: 5m
   read_only: true
-  networks:
-    default:
-      aliases: [redis]
   environment:
     HOLDFAST_CLUSTER_SECRET: ${HOLDFAST_SECRET:?make one with openssl rand -hex 32}
     HOLDFAST_REQUIREPASS: ${HOLDFAST_PASSWORD:?choose a password}
@@ -34,9 +31,6 @@ services:
     command: cluster create --wait 120 a:7000 b:7000 c:7000
     environment:
       HOLDFAST_PASSWORD: ${HOLDFAST_PASSWORD:?choose a password}
-
-networks:
-  default:
 
 volumes:
   a:

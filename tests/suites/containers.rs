@@ -178,7 +178,7 @@ fn compose_replica_set(podman: &Podman) {
     let code = podman.run(&["podman", "wait", "set_create_1"]);
     assert_eq!(code, "0", "{}", podman.run(&["podman", "logs", "set_create_1"]));
     wait_for_keys(&[([127, 0, 0, 1], port).into()], &[], "SET before:# kept", "OK");
-    let status = ["--env=HOLDFAST_PASSWORD", "set_b_1", "holdfast", "status", "--host=redis"];
+    let status = ["--env=HOLDFAST_PASSWORD", "set_b_1", "holdfast", "status", "--host=c"];
     podman.run(&[&["podman", "exec"], &status[..]].concat());
     podman.run(&["podman", "rm", "--force", "--time", "0", "set_a_1"]);
     let other = podman.addresses(&["set_b_1".to_owned()])[0].ip();
