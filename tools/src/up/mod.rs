@@ -82,7 +82,7 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     );
     for &port in ports.iter().filter(|port| !running.contains_key(port)) {
         for taken in [port, port + 10_000].into_iter().chain(config.set_ports(port).into_iter().flatten()) {
-            if let Err(error) = TcpListener::bind((config.host.as_str(), taken)) {
+            if let Err(error) = try_port(&config.host, taken) {
                 match error.kind() {
                     ErrorKind::AddrInUse => {
                         bail!("port {taken} is taken, and not by a node of this cluster; use another --port")
@@ -159,4 +159,18 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     cluster.watch()?;
     print_line("stopping the nodes: each syncs its log and takes a checkpoint");
     cluster.stop_together(&config.host)
+}
+
+/// Checks that a node could listen on a port. A process that has just ended may hold it a moment longer.
+fn try_port(host: &str, port: u16) -> std::io::Result<()> {
+    let bind = || TcpListener::bind((host, port)).map(drop);
+    for _ in 0..40 {
+        match bind() {
+            Err(error) if error.kind() == ErrorKind::AddrInUse => {
+                std::thread::sleep(std::time::Duration::from_millis(50));
+            }
+            result => return result,
+        }
+    }
+    bind()
 }
