@@ -9,13 +9,14 @@ use holdfast_tests::certificates::make_certificates;
 use holdfast_tests::cluster::{PATIENCE, text_of, wait_for};
 use holdfast_tests::loop_device::MountedImage;
 use holdfast_tests::ports::free_port;
+use holdfast_tests::process::Node;
 use holdfast_tests::prometheus::Prometheus;
 use holdfast_tests::router::Router;
 use holdfast_tests::skip::skip_test;
 use holdfast_tests::web;
 use serde_json::{Value, json};
 
-use crate::watched::{Watched, folder, lone_node, lone_node_in};
+use crate::watched::{SUITE, Watched, folder, lone_node, lone_node_in};
 
 fn shipped(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../configs/monitoring").join(name)
@@ -57,6 +58,15 @@ fn assert_all_queries_find_something(prometheus: &Prometheus) {
     let texts = [read("alerts.yml"), read("grafana.json"), read("../../docs/watching.md")].concat();
     let mut queries: Vec<String> =
         metrics_in(&texts).into_iter().filter(|name| *name != "redis_exporter").map(str::to_owned).collect();
+    // A member that is alone would set off alarms, so Prometheus does not watch it.
+    let (mut member, port) =
+        (Node::new(SUITE.binary, &folder("member"), &["--replica-set", "main"]), free_port());
+    member.add_options(&["--metrics-port", &port.to_string()]);
+    member.start();
+    for name in ["holdfast_replica_set_info", "holdfast_witness"] {
+        queries.retain(|query| query != name);
+        wait_for(name, PATIENCE, || Some(web::get(port, "/metrics").1).filter(|text| !text.contains(name)));
+    }
     let board: Value = serde_json::from_str(&read("grafana.json")).expect("the board is JSON");
     let targets =
         board["panels"].as_array().into_iter().flatten().flat_map(|panel| panel["targets"].as_array());
