@@ -297,7 +297,7 @@ fn through_faults_of_the_network(has_timeouts: bool) {
 
     // The silent machine has the master, and the first Sentinel in the applications' lists.
     network.unplug(0).expect("the kernel allows it");
-    let times = trial.times_to_new_jobs(if has_timeouts { 2 * SILENCE } else { SILENCE });
+    let times = trial.times_to_new_jobs(if has_timeouts { PATIENCE } else { SILENCE });
     trial.print_times("a silent machine", &times);
     for (queue, time) in trial.queues.iter().zip(&times) {
         // We have found no setting with which Celery's worker gets over a silent Sentinel in good time.
