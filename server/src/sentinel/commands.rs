@@ -57,9 +57,9 @@ pub struct Client {
     topology: watch::Receiver<Arc<Topology>>,
     /// Its user and protocol.
     pub session: Session,
-    /// What it has sent with AUTH while no login was needed. It is checked when one is.
+    /// Credentials from an AUTH that needed no check. They are checked when a command needs a login.
     unchecked: Option<Credentials>,
-    /// What it has logged in with.
+    /// The password or certificate of the client's login.
     proof: Proof,
     /// These are not in the session, because a user's rights to channels do not apply to events.
     subscriptions: Subscriptions,

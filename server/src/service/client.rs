@@ -68,7 +68,7 @@ pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, c
 }
 
 /// Waits for a master, and begins the session's stay with it. Returns its epoch, and the link to it unless it
-/// is this node. `None`: there is none in time, or the client has left. What it has sent does not run then.
+/// is this node. `None`: no master came in time, or the client has left. Its requests do not run then.
 async fn find_master(
     worker: &Worker,
     links: &Rc<Links>,

@@ -3,7 +3,7 @@
 //! The member that has a client's socket decides where the session runs: here, or on the master, to which it
 //! forwards the bytes without parsing them. When the master changes, it *recalls* the session. The old master
 //! sends the replies that it owes, and returns the session with the input that has not run. If it cannot, or
-//! if an election replaces it, the connection is closed. No member keeps a copy of what it has sent, so no
+//! if an election replaces it, the connection is closed. A member keeps no copy of forwarded bytes, so no
 //! request can run twice.
 //!
 //! Modules in layer order, lowest first.

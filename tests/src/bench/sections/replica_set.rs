@@ -14,7 +14,7 @@ use super::context::SectionContext;
 use crate::findings::Findings;
 use crate::machine::CoreChoice;
 
-/// Measures, and adds what it has found.
+/// A function that measures some rows, and adds them to the findings.
 type Measure = fn(&SectionContext<'_>, &mut Findings) -> Result<()>;
 
 /// The names for `--rows`, in the order of the report.
