@@ -31,6 +31,8 @@ const SCRUB_PERIOD_MS: u64 = 1000;
 const SCRUB_PAUSE_MS: u64 = 10_000;
 /// Keys deleted under one lock of their slot. Then others get the lock.
 const EXPIRY_BATCH: usize = 32;
+/// Reading the clocks costs more than looking at a slot in which nothing is due.
+const SLOTS_PER_CLOCK_READ: u16 = 64;
 /// Fields of hashes deleted under one lock of their slot.
 const FIELD_BATCH: usize = 256;
 
@@ -61,11 +63,16 @@ fn expire_for_a_while(node: &Node, scratch: &mut Scratch, first: u16, due: &mut 
     let deadline_us = platform::monotonic_us() + EXPIRY_BUDGET_US;
     let events = Recorder::new(&node.config.snapshot());
     let mut newest_lsn = None;
-    let mut slot = first;
-    'slots: for _ in SlotId::all() {
+    let (mut slot, mut now_ms) = (first, 0);
+    'slots: for seen in 0..holdfast_ids::SLOT_COUNT {
+        if seen.is_multiple_of(SLOTS_PER_CLOCK_READ) {
+            if platform::monotonic_us() > deadline_us {
+                break;
+            }
+            now_ms = platform::wall_clock_ms();
+        }
         let id = SlotId::new(slot).expect("slots wrap around below their count");
         slot = (slot + 1) % holdfast_ids::SLOT_COUNT;
-        let now_ms = platform::wall_clock_ms();
         let mut due_in: SmallVec<[DatabaseId; 1]> =
             node.store.slots().with(id, |slot| expiry::due_databases(slot, now_ms).collect());
         while let Some(&database) = due_in.last() {
@@ -105,13 +112,11 @@ fn expire_for_a_while(node: &Node, scratch: &mut Scratch, first: u16, due: &mut 
             }
             if !is_more_due {
                 due_in.pop();
-            } else if platform::monotonic_us() > deadline_us {
+            }
+            if platform::monotonic_us() > deadline_us {
                 // The other slots get their turn before this one goes on.
                 break 'slots;
             }
-        }
-        if platform::monotonic_us() > deadline_us {
-            break;
         }
     }
     if let Some(lsn) = newest_lsn
