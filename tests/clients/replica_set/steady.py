@@ -1,10 +1,13 @@
 """What the applications in Python share with their test (suites/applications/replica_set.rs)."""
 import itertools
 import os
+import socket
 import time
 import traceback
 
 import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 DATABASE = int(os.environ["DATABASE"])
 URL = f"redis://127.0.0.1:{os.environ['PORTS']}/{DATABASE}"
@@ -12,8 +15,9 @@ URL = f"redis://127.0.0.1:{os.environ['PORTS']}/{DATABASE}"
 SENTINELS = [(host, int(port)) for host, port in (one.split(":") for one in os.environ["SENTINELS"].split())]
 # What docs/replica-set.md advises against a silent member. Without it, all settings are the defaults.
 HAS_TIMEOUTS = "TIMEOUTS" in os.environ
-TIMEOUTS = {"socket_timeout": 10, "socket_connect_timeout": 2} if HAS_TIMEOUTS else {}
-SENTINEL_TIMEOUTS = {"socket_timeout": 3} if HAS_TIMEOUTS else {}
+KEEPALIVE = {socket.TCP_KEEPIDLE: 2, socket.TCP_KEEPINTVL: 1, socket.TCP_USER_TIMEOUT: 5000}
+TIMEOUTS = {"socket_connect_timeout": 1, "socket_keepalive": True, "socket_keepalive_options": KEEPALIVE} if HAS_TIMEOUTS else {}
+SENTINEL_TIMEOUTS = {**TIMEOUTS, "retry": Retry(NoBackoff(), 0)} if HAS_TIMEOUTS else {}
 LEDGER = os.open(os.environ["LEDGER"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
 

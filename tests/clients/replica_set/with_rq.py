@@ -3,12 +3,11 @@ import sys
 
 from rq import Queue, Worker
 
-from steady import HAS_TIMEOUTS, connect, note, send_steadily
+from steady import connect, note, send_steadily
 
 queue = Queue(connection=connect())
 if sys.argv[1:] == ["work"]:
-    # The worker waits for a job for 15 s less than this, and sets its socket's timeout to 5 s less.
-    Worker([queue], **({"worker_ttl": 20} if HAS_TIMEOUTS else {})).work(logging_level="WARNING")
+    Worker([queue]).work(logging_level="WARNING")
 else:
     # The worker forks for each job, which is slow on a busy machine. The queue must not grow without end.
     send_steadily(lambda number: queue.enqueue(note, "began", number), may_send=lambda: queue.count < 2)

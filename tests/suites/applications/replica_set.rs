@@ -268,7 +268,7 @@ fn job_queues_go_on_through_handovers_a_rolling_restart_and_a_kill() {
         trial.await_new_jobs();
     }
     trial.judge("a rolling restart", |library, outcome| {
-        // RQ's worker ends if its connection is closed between the commands with which it takes a job.
+        // A request can cross the close. RQ's worker ends then, and may be in the middle of taking a job.
         let stranded_max = if library.name == "RQ" { outcome.workers_ended } else { 0 };
         outcome.lost <= stranded_max && outcome.run_twice == 0
     });
@@ -279,9 +279,6 @@ fn job_queues_go_on_through_handovers_a_rolling_restart_and_a_kill() {
 /// it is back.
 fn through_faults_of_the_network(has_timeouts: bool) {
     const SILENCE: Duration = Duration::from_secs(30);
-    if std::env::var_os("HOLDFAST_TEST_QUEUES").is_none() {
-        return println!("not run: it takes minutes. Set HOLDFAST_TEST_QUEUES=1");
-    }
     let Ok(network) = Network::create().map_err(|error| skip_test(format!("{error:#}"))) else { return };
     let options =
         ["--protected-mode", "no", "--cluster-secret", "a secret", "--cluster-node-timeout", "4000"];
@@ -300,9 +297,7 @@ fn through_faults_of_the_network(has_timeouts: bool) {
     let times = trial.times_to_new_jobs(if has_timeouts { PATIENCE } else { SILENCE });
     trial.print_times("a silent machine", &times);
     for (queue, time) in trial.queues.iter().zip(&times) {
-        // We have found no setting with which Celery's worker gets over a silent Sentinel in good time.
-        let may_wait =
-            queue.name == "Celery by Sentinel" || !has_timeouts && queue.name.ends_with("by Sentinel");
+        let may_wait = !has_timeouts && queue.name.ends_with("by Sentinel");
         assert!(time.is_some() || may_wait, "{} stands still", queue.name);
     }
     network.end_all_faults().expect("the kernel allows it");
@@ -316,13 +311,13 @@ fn through_faults_of_the_network(has_timeouts: bool) {
 }
 
 #[test]
-#[ignore = "takes minutes: set HOLDFAST_TEST_QUEUES=1"]
-fn job_queues_keep_their_jobs_through_a_silent_machine_and_a_cut() {
+#[ignore = "takes minutes: run it by hand"]
+fn by_hand_job_queues_keep_their_jobs_through_a_silent_machine_and_a_cut() {
     through_faults_of_the_network(false);
 }
 
 #[test]
-#[ignore = "takes minutes: set HOLDFAST_TEST_QUEUES=1"]
-fn job_queues_with_timeouts_go_on_while_a_machine_is_silent() {
+#[ignore = "takes minutes: run it by hand"]
+fn by_hand_job_queues_with_timeouts_go_on_while_a_machine_is_silent() {
     through_faults_of_the_network(true);
 }
