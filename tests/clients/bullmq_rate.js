@@ -1,12 +1,12 @@
-// For the benchmark: sends JOBS empty jobs, one after the other, while a worker does them. Prints their rate.
+// For the benchmark: SENDERS loops send JOBS empty jobs in all, while a worker does as many at a time. Prints their rate.
 const { Queue, Worker } = require('bullmq');
 
 const connection = { host: '127.0.0.1', port: Number(process.env.PORTS) };
-const jobs = Number(process.env.JOBS);
+const [jobs, senders] = [process.env.JOBS, process.env.SENDERS].map(Number);
 
 (async () => {
   const name = `jobs${process.pid}`;
-  const [queue, worker] = [new Queue(name, { connection }), new Worker(name, async () => {}, { connection })];
+  const [queue, worker] = [new Queue(name, { connection }), new Worker(name, async () => {}, { connection, concurrency: senders })];
   await Promise.all([queue.waitUntilReady(), worker.waitUntilReady()]);
   const began = performance.now();
   let done = 0;
@@ -15,5 +15,8 @@ const jobs = Number(process.env.JOBS);
     console.log(`rate ${jobs * 1000 / (performance.now() - began)}`);
     process.exit();
   });
-  for (let number = 0; number < jobs; number++) await queue.add('numbered', { number });
+  const send = async first => {
+    for (let number = first; number < jobs; number += senders) await queue.add('numbered', { number });
+  };
+  for (let first = 0; first < senders; first++) send(first);
 })();

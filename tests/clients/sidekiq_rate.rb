@@ -1,7 +1,8 @@
-# For the benchmark: a worker that sends itself JOBS empty jobs, one after the other. Prints their rate.
+# For the benchmark: a worker that sends itself JOBS empty jobs, from SENDERS threads. Prints their rate.
 require "sidekiq"
 
 JOBS = Integer(ENV.fetch("JOBS"))
+SENDERS = Integer(ENV.fetch("SENDERS"))
 DONE = Queue.new
 
 class Empty
@@ -14,14 +15,15 @@ Sidekiq.logger.level = Logger::WARN
 # Otherwise redis-rb warns of Sidekiq's way to call it, in each job.
 Redis.silence_deprecations = true
 Sidekiq.configure_server do |config|
-  config.redis = { url: "redis://127.0.0.1:#{ENV.fetch("PORTS")}" }
+  # The threads that wait for jobs hold their connections, so the senders need more.
+  config.redis = { url: "redis://127.0.0.1:#{ENV.fetch("PORTS")}", size: 15 + SENDERS }
   config.on(:startup) do
     Thread.new do
       now = -> { Process.clock_gettime(Process::CLOCK_MONOTONIC) }
       Empty.perform_async(-1)
       DONE.pop
       began = now.call
-      JOBS.times { |number| Empty.perform_async(number) }
+      SENDERS.times { |first| Thread.new { first.step(JOBS - 1, SENDERS) { |number| Empty.perform_async(number) } } }
       JOBS.times { DONE.pop }
       puts "rate #{JOBS / (now.call - began)}"
       $stdout.flush

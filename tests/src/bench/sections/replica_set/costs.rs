@@ -18,7 +18,7 @@ use crate::statistics::{median, short};
 const NODE_PACKAGES: [&str; 2] = ["bullmq@5.81.6", "ioredis@5.8.2"];
 
 /// A port that takes requests.
-struct Entrance {
+struct Endpoint {
     name: &'static str,
     port: u16,
     /// The processes whose time counts.
@@ -35,7 +35,7 @@ struct Sample {
     p50_us: f64,
 }
 
-impl Entrance {
+impl Endpoint {
     fn load(
         &self,
         request: &Template,
@@ -69,21 +69,21 @@ pub fn requests(context: &SectionContext<'_>, findings: &mut Findings) -> Result
         (shard_on_both_cores(context, Kind::Holdfast, "in-sync")?, Haproxy::before(&peers[0])?);
     let ([master, replica], theirs) =
         ([0, 1].map(|it| set.nodes[it].pid()), [0, 1].map(|it| peers[it].pid()));
-    let entrance = |name, port, pids: &[u32], waits| Entrance { name, port, pids: pids.to_vec(), waits };
-    let entrances = [
-        entrance("the master's service port", set.service_address(0).port(), &[master], false),
-        entrance("a cluster node", shard.master.port, &[shard.master.pid()], false),
-        entrance("the replica's service port", set.service_address(1).port(), &[master, replica], false),
-        entrance("HAProxy and the peer", haproxy.port, &[theirs[0], theirs[1], haproxy.child.id()], true),
-        entrance("the peer", peers[0].port, &theirs, true),
+    let endpoint = |name, port, pids: &[u32], waits| Endpoint { name, port, pids: pids.to_vec(), waits };
+    let endpoints = [
+        endpoint("the master's service port", set.service_address(0).port(), &[master], false),
+        endpoint("a cluster node", shard.master.port, &[shard.master.pid()], false),
+        endpoint("the replica's service port", set.service_address(1).port(), &[master, replica], false),
+        endpoint("HAProxy and the peer", haproxy.port, &[theirs[0], theirs[1], haproxy.child.id()], true),
+        endpoint("the peer", peers[0].port, &theirs, true),
     ];
     let (keys, mut lines) = (context.count(20_000), Vec::new());
-    for entrance in &entrances {
-        entrance.load(&set_request(), false, CLIENTS, keys, Until::Requests(keys))?;
+    for endpoint in &endpoints {
+        endpoint.load(&set_request(), false, CLIENTS, keys, Until::Requests(keys))?;
     }
     for (command, request) in [("SET", set_request()), ("GET", get_request())] {
         let run = |clients, seconds| {
-            context.in_turn(&entrances, |it| {
+            context.in_turn(&endpoints, |it| {
                 let until = Until::Elapsed(context.seconds(seconds));
                 it.load(&request, it.waits && command == "SET", clients, keys, until)
             })
@@ -92,18 +92,18 @@ pub fn requests(context: &SectionContext<'_>, findings: &mut Findings) -> Result
         let sum = |sample: &Sample| sample.cpu_us.iter().sum::<f64>();
         for (ours, other, bound) in [(0, 1, 1.05), (2, 3, 1.0)] {
             let ratios = many[ours].iter().zip(&many[other]).map(|(a, b)| sum(a) / sum(b)).collect();
-            let work = format!("{command} at {}, against {}", entrances[ours].name, entrances[other].name);
+            let work = format!("{command} at {}, against {}", endpoints[ours].name, endpoints[other].name);
             findings.rows.push(Finding::of_ratio(&work, "CPU per request", ratios, Bound::AtMost(bound), ""));
         }
         let latency = |index: usize| median(one[index].iter().map(|sample| sample.p50_us));
         let [ours, haproxy] = [latency(2) - latency(0), latency(3) - latency(4)].map(short);
         let added = format!("{ours} µs; HAProxy adds {haproxy} µs");
         findings.rows.push(Finding::reported(&format!("latency that forwarding adds to a {command}"), added));
-        for (index, entrance) in entrances.iter().enumerate() {
+        for (index, endpoint) in endpoints.iter().enumerate() {
             let cpu = |process: usize| short(median(many[index].iter().map(|it| it.cpu_us[process])));
             lines.push(vec![
-                format!("{command} at {}", entrance.name),
-                (0..entrance.pids.len()).map(cpu).collect::<Vec<_>>().join(" + "),
+                format!("{command} at {}", endpoint.name),
+                (0..endpoint.pids.len()).map(cpu).collect::<Vec<_>>().join(" + "),
                 short(median(many[index].iter().map(|sample| sample.rate))),
                 short(latency(index)),
             ]);
@@ -116,7 +116,7 @@ pub fn requests(context: &SectionContext<'_>, findings: &mut Findings) -> Result
     Ok(())
 }
 
-/// Jobs a second of one sender and one worker, with their library's defaults.
+/// Jobs a second of one worker, with one sender and with ten.
 pub fn jobs(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
     let tests = env!("CARGO_MANIFEST_DIR");
     let modules = node_modules_with("bullmq", &format!("{tests}/../target/tmp"), &NODE_PACKAGES);
@@ -125,11 +125,11 @@ pub fn jobs(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()>
     let ports = [set.service_address(0).port(), set.service_address(1).port(), peers[0].port];
     let programs =
         [("BullMQ", &["node", "bullmq_rate.js"][..]), ("Sidekiq", &["sidekiq", "-r", "./sidekiq_rate.rb"])];
-    for (library, words) in programs {
+    for ((library, words), senders) in programs.into_iter().flat_map(|it| [(it, "1"), (it, "10")]) {
         let rates = context.in_turn(&ports, |port| {
             let mut command = Command::new("timeout");
             command.args(["--foreground", "120"]).args(words).current_dir(format!("{tests}/clients"));
-            command.env("NODE_PATH", &modules).env("PORTS", port.to_string());
+            command.env("NODE_PATH", &modules).env("PORTS", port.to_string()).env("SENDERS", senders);
             let output =
                 command.env("JOBS", context.count(3000).to_string()).stdin(Stdio::null()).output()?;
             let text = String::from_utf8_lossy(&output.stdout);
@@ -141,7 +141,9 @@ pub fn jobs(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()>
         for (own, member) in rates.iter().zip(["master", "replica"]) {
             let ratios = own.iter().zip(&rates[2]).map(|(ours, peer)| ours / peer).collect();
             let [ours, peer] = [own, &rates[2]].map(|rates| median(rates.iter().copied()));
-            let work = format!("{library} at the {member}'s service port, against the peer without WAIT");
+            let work = format!(
+                "{library}, {senders} at a time, at the {member}'s service port, against the peer without WAIT"
+            );
             let figures = format!("{ours:.0}/s against {peer:.0}/s");
             findings.rows.push(Finding::of_ratio(&work, "jobs", ratios, Bound::AtLeast(0.8), &figures));
         }

@@ -22,9 +22,10 @@ pub fn replica_set(context: &SectionContext<'_>, members: usize, network: Option
     let suite = Suite { binary: &Kind::Holdfast.program().program, target, name: "replica-set" };
     let options = [OPTIONS, &["--io-threads", "1", "--checkpoint-log-size", "64gb"]].concat();
     let mut set = ReplicaSet::stopped(suite, "members", members, &options);
+    let default_timeout = holdfast_server::config::Config::default().cluster_node_timeout.to_string();
     for (index, node) in set.nodes.iter_mut().enumerate() {
         match network {
-            None => node.add_options(&["--cluster-node-timeout", "15000"]),
+            None => node.add_options(&["--cluster-node-timeout", &default_timeout]),
             Some(network) => {
                 move_to(node, network, index);
                 node.add_options(&["--cluster-secret", "a secret of these machines"]);
