@@ -6,11 +6,12 @@ use std::fmt;
 use holdfast_cluster::change::{Change, Outcome};
 use holdfast_cluster::handover::{HANDOVER_MS_MAX, handover_to_best_replica};
 use holdfast_cluster::shard_register::{Pending, ShardRegister};
-use holdfast_cluster::view::{Health, NodeView, ShardRoute, View};
+use holdfast_cluster::view::{Health, NodeView, View};
 use holdfast_ids::{Epoch, NodeId, ShardId};
 use holdfast_replication::Handle;
 
 use crate::platform;
+use crate::route::route_of_set;
 
 /// The outcome is awaited for this long. The members give a handover up in half of that time.
 const PATIENCE_MS: u64 = 2 * HANDOVER_MS_MAX;
@@ -76,14 +77,8 @@ impl HandoverError {
     }
 }
 
-/// The one shard of a replica set that has slots. `None` until the replica set is formed.
-pub fn route_of_set(view: &View) -> Option<&ShardRoute> {
-    let (_, shard) = view.registry.slots.ranges().first()?;
-    view.routes.shards.iter().find(|route| route.shard == *shard)
-}
-
 fn register_of_set(view: &View) -> Result<(ShardId, &ShardRegister), HandoverError> {
-    let shard = route_of_set(view).ok_or(HandoverError::NotFormed)?.shard;
+    let shard = route_of_set(&view.routes).ok_or(HandoverError::NotFormed)?.shard;
     Ok((shard, view.registry.shards.get(&shard).ok_or(HandoverError::NotFormed)?))
 }
 

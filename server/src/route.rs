@@ -2,7 +2,7 @@
 //! (Redis Cluster specification, "Redirection and resharding").
 
 use holdfast_cluster::change::NodeAddress;
-use holdfast_cluster::view::{DownReason, Owner, Routes, View};
+use holdfast_cluster::view::{DownReason, Owner, Routes, ShardRoute, View};
 use holdfast_ids::{Epoch, SlotId};
 
 use crate::command_table::errors::CommandError;
@@ -102,8 +102,16 @@ const ANY_SLOT: SlotId = SlotId::new(0).expect("a slot");
 
 /// In a replica set: the owner of all slots.
 #[inline]
-pub fn owner_of_all(routes: &Routes) -> Owner<'_> {
+fn owner_of_all(routes: &Routes) -> Owner<'_> {
     routes.owner(ANY_SLOT)
+}
+
+/// In a replica set: the one shard that has slots. `None` until the replica set is formed.
+pub fn route_of_set(routes: &Routes) -> Option<&ShardRoute> {
+    match owner_of_all(routes) {
+        Owner::Me(shard) | Owner::MyMaster(shard) | Owner::Other(shard) => Some(shard),
+        Owner::Unassigned => None,
+    }
 }
 
 /// In a replica set: the epoch in which this node serves as the master, if it does.

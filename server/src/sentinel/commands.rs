@@ -16,12 +16,15 @@ use crate::node::Node;
 use crate::permission::{self, Place};
 use crate::pubsub::SubscriptionKind::{self, Channel, Pattern};
 use crate::resp::{Arguments, Protocol, ReplyWriter};
+use crate::route::route_of_set;
 use crate::session::{Proof, Session, Subscriptions};
 use crate::users::{Subject, hash_of};
 use crate::{glob, handover, platform};
 
 /// During an election a question waits for this long. An answer without a master makes applications fail.
 const ELECTION_WAIT_MS: u64 = 2000;
+/// Pause between two looks at the lease.
+const LEASE_CHECK_PERIOD_MS: u64 = 10;
 /// The most subscriptions of a client. Redis's Sentinel has fewer channels.
 const SUBSCRIPTIONS_MAX: usize = 64;
 /// The longest name of a channel, a pattern or a client.
@@ -293,10 +296,16 @@ impl Client {
             ) => Some(*name),
             _ => return Err(CommandError::subcommand_syntax(arguments)),
         };
-        let settled = self.topology.wait_for(|topology| !topology.is_changing());
+        let settled = async {
+            while self.topology.wait_for(|topology| !topology.is_changing()).await.is_ok()
+                && self.names_itself_without_lease()
+            {
+                platform::sleep_ms(LEASE_CHECK_PERIOD_MS).await;
+            }
+        };
         platform::within_ms(ELECTION_WAIT_MS, settled).await;
         let topology = self.topology.borrow().clone();
-        if topology.standing != Standing::Current {
+        if topology.standing != Standing::Current || self.names_itself_without_lease() {
             // The client asks another member then.
             return Ok(After::Close);
         }
@@ -322,6 +331,13 @@ impl Client {
         Ok(After::Continue)
     }
 
+    /// Whether this member may have been replaced as master without knowing it. After a pause of the process
+    /// the topology is still the old one.
+    fn names_itself_without_lease(&self) -> bool {
+        let (topology, me) = (self.topology.borrow(), self.node.store.node_id());
+        topology.master.as_ref().is_some_and(|it| it.id == me && !it.is_down) && !self.cluster.has_lease()
+    }
+
     /// SENTINEL FAILOVER needs the right to run FAILOVER, whatever `sentinel-auth` says.
     async fn fail_over(&mut self, arguments: Arguments<'_>) -> CommandResult {
         self.demand_login()?;
@@ -345,7 +361,7 @@ impl Client {
         }
         outcome.map_err(|error| refused(error.for_sentinel()))?;
         // The client's next question must find the new master.
-        let epoch = handover::route_of_set(&self.cluster.view()).map_or(0, |route| route.epoch.0);
+        let epoch = route_of_set(&self.cluster.view().routes).map_or(0, |route| route.epoch.0);
         platform::within_ms(ELECTION_WAIT_MS, self.topology.wait_for(|it| it.epoch >= epoch)).await;
         Ok(())
     }

@@ -6,7 +6,7 @@ use holdfast_cluster::view::{DownReason, Health, NodeView, View};
 use holdfast_ids::NodeId;
 
 use crate::config::{Config, EndpointType};
-use crate::handover::route_of_set;
+use crate::route::route_of_set;
 
 /// How far this member can rely on what it knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,7 +80,7 @@ impl Topology {
             is_down: is_down || is_silent(node),
             may_lead: !node.record.no_failover,
         };
-        let route = route_of_set(view);
+        let route = route_of_set(&view.routes);
         // An outdated answer with the service port still leads to the master.
         let master = route.and_then(|route| {
             let node = view.node(route.master)?;

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use holdfast_cluster::view::{DownReason, Health, Owner, ShardRoute, View};
+use holdfast_cluster::view::{DownReason, Health, ShardRoute, View};
 use holdfast_ids::{Epoch, NodeId};
 use tokio::task::JoinSet;
 
@@ -32,6 +32,8 @@ const STOP_MS_MAX: u64 = 5000;
 /// A member that stops closes a connection when nothing has gone over it for this time. Between the commands
 /// of one task a close ends some applications, such as RQ's workers; when idle or blocked they connect again.
 const QUIET_MS: u64 = 200;
+/// That time is halved this often. So a busy client is closed in one of its longest pauses.
+const QUIET_HALVING_MS: u64 = 400;
 /// It waits this long for sessions that are moving, and as long again for connections to be quiet.
 const QUIET_PATIENCE_MS: u64 = 2000;
 /// Pause between two looks at a time limit.
@@ -71,10 +73,7 @@ struct Watch {
 impl Watch {
     fn follow(&mut self, view: &View) {
         let (node, me) = (self.node.clone(), view.routes.me);
-        let shard = match route::owner_of_all(&view.routes) {
-            Owner::Me(shard) | Owner::MyMaster(shard) | Owner::Other(shard) => Some(shard),
-            Owner::Unassigned => None,
-        };
+        let shard = route::route_of_set(&view.routes);
         let silent = view.nodes.iter().filter(|member| member.liveness.health != Health::Fine);
         let silent: Vec<NodeId> = silent.map(|member| member.record.id).collect();
         let way = self.way(view.routes.down, shard, &silent);
@@ -223,12 +222,15 @@ pub async fn close_clients(node: &Node) {
     let began_ms = platform::monotonic_ms();
     let all_closed = async {
         while of_service_port().next().is_some() {
-            let (now_ms, is_late) =
-                (platform::wall_clock_ms(), platform::monotonic_ms() - began_ms > QUIET_PATIENCE_MS);
+            let (now_ms, waited_ms) = (platform::wall_clock_ms(), platform::monotonic_ms() - began_ms);
+            let quiet_ms = match waited_ms {
+                0..QUIET_PATIENCE_MS => QUIET_MS >> (waited_ms / QUIET_HALVING_MS),
+                _ => 0,
+            };
             for client in of_service_port() {
-                let is_quiet = now_ms.abs_diff(client.last_command_at_ms.load(Ordering::Relaxed)) >= QUIET_MS;
+                let is_quiet = now_ms.abs_diff(client.last_command_at_ms.load(Ordering::Relaxed)) >= quiet_ms;
                 // After a handover the other members recall theirs.
-                if (is_quiet || is_late) && (client.socket.get().is_some() || !node.is_replica()) {
+                if is_quiet && (client.socket.get().is_some() || !node.is_replica()) {
                     client.recall(|_| true);
                 }
             }

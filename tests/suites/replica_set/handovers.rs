@@ -1,6 +1,6 @@
 //! A planned failover is invisible: connections move to the new master with all that they have.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use holdfast_tests::client::{Client, Reply};
@@ -273,6 +273,48 @@ fn a_member_that_stops_answers_every_request_that_has_run() {
         set.wait_until_settled();
     }
     set.assert_no_errors_logged();
+}
+
+/// Works like a worker of RQ: tasks of many commands with a pause between them, after which it checks its
+/// connection. Returns whether the connection has ended within a task.
+fn is_closed_within_a_task(mut client: Client, phase: u32, working: &AtomicUsize) -> bool {
+    const TASK: Duration = Duration::from_millis(250);
+    const PAUSE: Duration = Duration::from_millis(90);
+    std::thread::sleep((TASK + PAUSE) * phase / 12);
+    working.fetch_add(1, Ordering::Relaxed);
+    while !client.is_closed() {
+        let began = Instant::now();
+        while began.elapsed() < TASK {
+            std::thread::sleep(Duration::from_millis(2));
+            if client.try_call(&["PING"]).is_err() {
+                return true;
+            }
+        }
+        std::thread::sleep(PAUSE);
+    }
+    false
+}
+
+#[test]
+fn a_member_that_stops_closes_busy_clients_in_their_longest_pauses() {
+    let mut set = ReplicaSet::formed(SUITE, "pauses", &[]);
+    // A busy machine makes pauses within tasks, too. Closes at any moment would hit nine of twelve clients.
+    let were_spared = (0..8).any(|_| {
+        let (working, member) = (&AtomicUsize::new(0), (set.wait_until_settled() + 1) % 3);
+        let clients: Vec<Client> = (0..12).map(|_| set.service_client(member)).collect();
+        let hit = std::thread::scope(|scope| {
+            let work = |(client, phase)| scope.spawn(move || is_closed_within_a_task(client, phase, working));
+            let threads: Vec<_> = clients.into_iter().zip(0..).map(work).collect();
+            set.wait_until("all to work", PATIENCE, || {
+                (working.load(Ordering::Relaxed) < 12).then(String::new)
+            });
+            set.stop(member);
+            threads.into_iter().filter_map(|thread| thread.join().unwrap().then_some(())).count()
+        });
+        set.restart(member);
+        hit <= 2
+    });
+    assert!(were_spared);
 }
 
 #[test]

@@ -118,6 +118,29 @@ fn every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
 }
 
 #[test]
+fn a_master_that_was_replaced_while_it_stood_still_does_not_name_itself() {
+    let set = ReplicaSet::formed(SUITE, "paused", &[]);
+    let (old, mut clients) = (set.wait_until_settled(), Vec::new());
+    let own = words(set.service_address(old));
+    for mut client in (0..20).map(|_| sentinel(&set, old)) {
+        await_answer(&set, &mut client, &["PING"], &["PONG"]);
+        clients.push(client);
+    }
+    set.nodes[old].signal(libc::SIGSTOP);
+    set.nodes[old].wait_until_stopped();
+    clients.iter_mut().for_each(|client| client.send(&ADDRESS).unwrap());
+    let other = (old + 1) % 3;
+    set.wait_until("another master", PATIENCE, || {
+        let named = sentinel(&set, other).try_call(&ADDRESS).map_or(own.clone(), |reply| reply.flat());
+        (named == own).then_some(named)
+    });
+    set.nodes[old].signal(libc::SIGCONT);
+    for mut client in clients {
+        assert!(client.read().ok().is_none_or(|reply| reply.flat() != own));
+    }
+}
+
+#[test]
 fn a_witness_is_a_sentinel_and_no_replica() {
     let set = ReplicaSet::formed_with_witness(SUITE, "sentinel-witness", &PATIENT);
     for index in [0, 2] {
