@@ -115,7 +115,9 @@ impl TestNode {
     /// A new replica of this cluster's only node.
     pub fn add_replica(&self) -> Self {
         let (port, bus_port) = (free_port().to_string(), free_port().to_string());
-        let replica = Self::open(&["--port", &port, "--cluster-port", &bus_port, "--cluster-enabled", "yes"]);
+        let name = self.node.config.snapshot().replica_set.clone();
+        let kind = if name.is_empty() { ["--cluster-enabled", "yes"] } else { ["--replica-set", &name] };
+        let replica = Self::open(&[&["--port", &port, "--cluster-port", &bus_port][..], &kind].concat());
         let master_bus = self.node.config.snapshot().cluster_port;
         block_on(replica.peers().meet(Ipv4Addr::LOCALHOST.into(), master_bus)).expect("the nodes meet");
         let follow = format!("CLUSTER REPLICATE {}", self.node.store.node_id());

@@ -580,6 +580,19 @@ fn only_clients_that_read_many_members_wait_for_each_other() {
 }
 
 #[test]
+fn a_replica_in_a_replica_set_answers_clients_but_no_node_that_asks_for_a_part() {
+    let master = TestNode::cluster_with(&["--replica-set", "main"]);
+    let replica = master.add_replica();
+    let mut client = replica.client();
+    crate::test_node::wait_until("the replica answers", || {
+        matches!(client.request("GET served"), crate::request::Outcome::Done)
+            && client.reply().to_short_text() == "yes"
+    });
+    client.session.select(holdfast_ids::DatabaseId::PARTS);
+    assert!(client.call("ZCARD part").starts_with("MOVED"));
+}
+
+#[test]
 fn other_nodes_may_ask_for_several_parts_at_once_when_all_of_them_are_open_and_here() {
     let cluster = TestNode::cluster();
     let (mut client, directory) = (cluster.client(), Directory::new(SetId(1)));

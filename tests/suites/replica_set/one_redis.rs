@@ -1,8 +1,8 @@
 //! To its clients a replica set is one plain Redis, on the service port of every member.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpStream};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use holdfast_tests::certificates::make_certificates;
 use holdfast_tests::client::{Client, Reply, encode};
@@ -148,14 +148,34 @@ fn tls_certificates_rights_and_the_clients_address_reach_the_master() {
     set.form();
     dialogue(&mut set.client(0), &[("ACL SETUSER client on ~own:* +@all", "OK")]);
     assert!(set.service_client(1).try_call(&["PING"]).is_err(), "the port speaks only TLS");
-    let ask = |words: &[&str]| {
+    let cli = || {
         let mut cli = Command::new("redis-cli");
         cli.args(["--tls", "--cacert", "ca.crt", "--cert", "client.crt", "--key", "client.key", "-p"]);
-        cli.arg(set.service_address(1).port().to_string()).args(words).current_dir(files.path());
-        text_of(&cli.output().expect("redis-cli is installed")).trim().to_owned()
+        cli.arg(set.service_address(1).port().to_string()).current_dir(files.path());
+        cli
+    };
+    let ask = |words: &[&str]| {
+        text_of(&cli().args(words).output().expect("redis-cli is installed")).trim().to_owned()
     };
     assert_eq!((ask(&["ACL", "WHOAMI"]), ask(&["SET", "own:1", "v"])), ("client".into(), "OK".into()));
     assert!(ask(&["SET", "other", "v"]).starts_with("NOPERM"));
     let log = say(&mut set.client(0), "ACL LOG");
     assert!(log.contains(&format!("laddr={} ", set.service_address(1))), "{log}");
+
+    // redis-cli would connect again without a word, but with another id.
+    let mut moving = cli().stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let (mut input, mut output) =
+        (moving.stdin.take().unwrap(), BufReader::new(moving.stdout.take().unwrap()));
+    let mut answer = |command: &str| {
+        writeln!(input, "{command}").unwrap();
+        output.by_ref().lines().next().unwrap().unwrap()
+    };
+    let id = answer("CLIENT ID");
+    for successor in [1, 2] {
+        set.wait_until_settled();
+        set.hand_over_to(successor);
+        assert_eq!(["GET own:1", "ACL WHOAMI", "CLIENT ID"].map(&mut answer), ["v", "client", &id]);
+    }
+    drop(input);
+    assert!(moving.wait().unwrap().success());
 }
