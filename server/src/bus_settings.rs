@@ -9,31 +9,12 @@ use holdfast_cluster::change::{NodeAddress, SetMember};
 use holdfast_replication::Announced;
 use holdfast_replication::wire::secrets::{JoinPassword, Secrets};
 
-use crate::config::{Config, SharedConfig, WriteAck, host_and_port};
+use crate::config::{BUS_PORT_OFFSET, Config, SharedConfig, WriteAck, host_and_port};
 use crate::platform::sabotage::{self, Switch};
 use crate::users::{Users, hash_of};
 
-/// The bus's port is this much above the clients' port (Redis Cluster specification, "The Cluster bus").
-pub const BUS_PORT_OFFSET: u16 = 10_000;
 /// As `cluster-secret-previous`: there was no secret.
 const NO_SECRET: &str = "none";
-
-/// The port of the bus.
-///
-/// # Errors
-/// When there is no port left for it.
-pub fn bus_port(config: &Config) -> Result<u16, String> {
-    match config.cluster_port {
-        0 => config.any_port().checked_add(BUS_PORT_OFFSET).ok_or_else(|| {
-            format!(
-                "port {} leaves no room for the cluster bus {BUS_PORT_OFFSET} above it: set cluster-port, or a port up to {}",
-                config.any_port(),
-                u16::MAX - BUS_PORT_OFFSET
-            )
-        }),
-        port => Ok(port),
-    }
-}
 
 /// The address from which this node connects to others. They tell a node from its copy by that address, so a
 /// cluster node that listens on a single one uses it.
@@ -62,7 +43,7 @@ pub fn announced(config: &Config, bus_port: u16) -> Announced {
                 name: config.replica_set.clone(),
                 service_port: config.service_port,
                 sentinel_port: config.sentinel_port,
-                is_witness: config.witness,
+                is_witness: config.witness && !sabotage::is_on(Switch::WitnessUnmarked),
             }),
         },
         no_failover: config.is_never_promoted(),

@@ -375,7 +375,7 @@ pub(crate) fn bus_config(
     secrets: Secrets,
     certificates: Certificates,
 ) -> Result<BusConfig, String> {
-    let bus_port = bus_settings::bus_port(config)?;
+    let bus_port = config.bus_port()?;
     Ok(BusConfig {
         on_view: logging::names::update,
         listeners: listener::bind(

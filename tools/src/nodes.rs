@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use holdfast_server::bus_settings::BUS_PORT_OFFSET;
+use holdfast_server::config::BUS_PORT_OFFSET;
 use holdfast_server::health::node_line::parse_fields;
 pub use holdfast_server::health::node_line::{NodeLine, address_text, parse_nodes};
 use holdfast_server::secrets;

@@ -33,6 +33,6 @@ pub use setting_types::{
     AllowedFrom, AppendFsync, CertificateUser, EndpointType, LogFormat, LogLevel, MaxmemoryPolicy,
     MemoryShare, OutputLimit, OutputLimits, RdbFormat, TlsAuthClients, WriteAck,
 };
-pub use settings::Config;
+pub use settings::{BUS_PORT_OFFSET, Config};
 pub use shared::{Caller, SetError, SharedConfig};
 pub use value_kind::host_and_port;

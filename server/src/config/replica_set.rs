@@ -31,17 +31,13 @@ impl Config {
                 "replica-set {name:?} is refused: take up to {NAME_BYTES_MAX} letters, digits, dots, hyphens and underscores"
             ));
         }
-        let bus_port = match self.cluster_port {
-            0 => self.any_port().checked_add(10_000).unwrap_or(0),
-            port => port,
-        };
         let ports = [
             ("service-port", self.service_port),
             ("sentinel-port", self.sentinel_port),
             ("port", self.port),
             ("tls-port", self.tls_port),
             ("metrics-port", self.metrics_port),
-            ("cluster-port", bus_port),
+            ("cluster-port", self.bus_port()?),
         ];
         for (at, (one, port)) in ports.iter().enumerate().take(2).filter(|(_, (_, port))| *port != 0) {
             if let Some((other, _)) = ports[at + 1..].iter().find(|(_, other)| other == port) {

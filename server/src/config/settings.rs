@@ -11,6 +11,9 @@ use super::setting_types::{
     MemoryShare, OutputLimits, RdbFormat, TlsAuthClients, Value, WriteAck,
 };
 
+/// The bus's port is this much above the clients' port (Redis Cluster specification, "The Cluster bus").
+pub const BUS_PORT_OFFSET: u16 = 10_000;
+
 macro_rules! settings {
     ($($(#[doc = $meaning:literal])+ $field:ident: $kind:ty = $name:literal,)*) => {
         /// The configuration as it is now.
@@ -322,6 +325,23 @@ impl Config {
     /// `port`, or `tls-port` if that is the only one. The bus's port is derived from it.
     pub fn any_port(&self) -> u16 {
         if self.port == 0 { self.tls_port } else { self.port }
+    }
+
+    /// The port of the bus.
+    ///
+    /// # Errors
+    /// When there is no port left for it.
+    pub fn bus_port(&self) -> Result<u16, String> {
+        match self.cluster_port {
+            0 => self.any_port().checked_add(BUS_PORT_OFFSET).ok_or_else(|| {
+                format!(
+                    "port {} leaves no room for the cluster bus {BUS_PORT_OFFSET} above it: set cluster-port, or a port up to {}",
+                    self.any_port(),
+                    u16::MAX - BUS_PORT_OFFSET
+                )
+            }),
+            port => Ok(port),
+        }
     }
 
     /// The position of the log that a reply waits for when no other node must have the write.

@@ -41,7 +41,7 @@ impl Node {
                 | "cluster-seeds"
                 | "cluster-replica-no-failover" => {
                     // The bus would not run without a port.
-                    if let (Some(cluster), Ok(bus_port)) = (&self.cluster, bus_settings::bus_port(&config)) {
+                    if let (Some(cluster), Ok(bus_port)) = (&self.cluster, config.bus_port()) {
                         cluster.announce(bus_settings::announced(&config, bus_port));
                     }
                 }

@@ -125,6 +125,8 @@ pub enum Switch {
     ArrivalsNotAwaited,
     /// A link that forwards clients is kept although nothing comes on it.
     SilentLinkKept,
+    /// The registry does not record that a member is a witness, so it can be made a replica.
+    WitnessUnmarked,
 }
 
 /// Whether the rule is broken on this thread.

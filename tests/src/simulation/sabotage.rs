@@ -27,7 +27,7 @@ const fn broken(switch: Switch, scene: Scene, seeds: u64, finding: Finding) -> S
 /// All rules whose breaking shows in runs of whole nodes. [`Switch::SequenceCheckSkipped`] shows only in the
 /// simulation of storage, and [`Switch::DeltaLeftOut`] only in `replication/tests/simulated_feed.rs`: this
 /// cluster is too small for it.
-pub const ALL: [Sabotage; 52] = [
+pub const ALL: [Sabotage; 53] = [
     broken(Switch::AckBeforeReplica, Scene::IsolatedMaster, 3, Finding::Acknowledged),
     broken(Switch::ShrinkBeforeCommit, Scene::IsolatedMaster, 6, Finding::Acknowledged),
     broken(Switch::LeaseIgnored, Scene::IsolatedMaster, 24, Finding::TwoMasters),
@@ -80,4 +80,5 @@ pub const ALL: [Sabotage; 52] = [
     broken(Switch::WatchForgottenInMove, Scene::SetHandovers, 6, Finding::Transactions),
     broken(Switch::ArrivalsNotAwaited, Scene::SetHandovers, 6, Finding::Subscriber),
     broken(Switch::SilentLinkKept, Scene::SetInterruptedLinks, 3, Finding::WritesHang),
+    broken(Switch::WitnessUnmarked, Scene::SetHandoversWithWitness, 2, Finding::WitnessHasData),
 ];
