@@ -74,6 +74,20 @@ pub struct ClusterUnderTest {
     is_holdfast: bool,
 }
 
+/// Only a test that fails keeps its nodes' directories. Each node allocates 64 MB or more for its log, and
+/// all tests together would leave 46 GB.
+impl Drop for ClusterUnderTest {
+    fn drop(&mut self) {
+        self.nodes.clear();
+        if !std::thread::panicking()
+            && self.directory.exists()
+            && let Err(error) = std::fs::remove_dir_all(&self.directory)
+        {
+            eprintln!("{} is left behind: {error}", self.directory.display());
+        }
+    }
+}
+
 impl ClusterUnderTest {
     fn without_nodes(program: &Peer, directory: PathBuf) -> Self {
         if directory.exists() {
