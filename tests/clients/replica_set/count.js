@@ -2,10 +2,12 @@
 const { connection, note, pause, sentinels } = require('./steady');
 
 const complain = error => console.error(String(error));
+// By default node-redis tries for ever to reach a master that has died just after a Sentinel named it.
+const nodeClientOptions = { database: connection.db, socket: { reconnectStrategy: false } };
 const connect = {
   ioredis: () => new (require('ioredis'))(connection).on('error', complain),
   'node-redis': () => require('redis')
-    .createSentinel({ name: 'main', sentinelRootNodes: sentinels, nodeClientOptions: { database: connection.db } })
+    .createSentinel({ name: 'main', sentinelRootNodes: sentinels, nodeClientOptions })
     .on('error', complain).connect(),
 };
 
