@@ -61,6 +61,6 @@ impl Monitors {
             }));
         }
         line.push_str("\r\n");
-        send_to_clients(&self.clients.lock(), line.into_bytes(), hard_bytes);
+        send_to_clients(self.clients.lock().iter(), line.into_bytes(), hard_bytes);
     }
 }

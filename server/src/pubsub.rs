@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use holdfast_replication::Published;
 use parking_lot::RwLock;
@@ -49,9 +49,6 @@ struct State {
 #[derive(Default)]
 pub struct Channels {
     state: RwLock<State>,
-    /// This node leads a replica set, or is about to. It takes no messages from other members then: one that
-    /// comes late from its predecessor would reach a subscriber that has moved here a second time.
-    pub is_deaf_to_members: AtomicBool,
 }
 
 impl State {
@@ -111,6 +108,24 @@ impl Channels {
     /// Delivers messages to all subscribers, in this order. One that has more than `hard_bytes` unread is
     /// disconnected (0: no limit).
     pub fn deliver(&self, published: &[&Published], hard_bytes: usize) {
+        self.deliver_to(|_| true, published, hard_bytes);
+    }
+
+    /// The same for a message that was published on another node. A subscriber of `service-port` does not get
+    /// it: its session was with that node then, and has got it there.
+    pub fn deliver_from_other_node(&self, published: &Published, hard_bytes: usize) {
+        self.deliver_to(|client| !client.is_of_service_port, &[published], hard_bytes);
+    }
+
+    fn deliver_to(
+        &self,
+        is_meant: impl Fn(&ClientInfo) -> bool,
+        published: &[&Published],
+        hard_bytes: usize,
+    ) {
+        let send = |clients: &[Arc<ClientInfo>], messages: Messages| {
+            send_to_clients(clients.iter().filter(|client| is_meant(client)), messages, hard_bytes);
+        };
         let state = self.state.read();
         for run in published.chunk_by(|one, next| may_go_together(one, next)) {
             let Published { channel, is_sharded, .. } = run[0];
@@ -121,11 +136,10 @@ impl Channels {
             for together in run.chunks(together_max) {
                 if let Some(clients) = state.by_name(*is_sharded).get(&**channel) {
                     let kind = if *is_sharded { &b"smessage"[..] } else { b"message" };
-                    send_to_clients(clients, push_messages(&[kind, channel], together), hard_bytes);
+                    send(clients, push_messages(&[kind, channel], together));
                 }
                 for &(pattern, clients) in &patterns {
-                    let messages = push_messages(&[b"pmessage", pattern, channel], together);
-                    send_to_clients(clients, messages, hard_bytes);
+                    send(clients, push_messages(&[b"pmessage", pattern, channel], together));
                 }
             }
         }
@@ -177,12 +191,16 @@ fn push_messages(words: &[&[u8]], published: &[&Published]) -> Messages {
 
 /// Gives messages to these clients, which share their memory. A client that has more than `hard_bytes` unread
 /// is disconnected (0: no limit).
-pub fn send_to_clients(clients: &[Arc<ClientInfo>], messages: impl Into<Messages>, hard_bytes: usize) {
+pub fn send_to_clients<'c>(
+    clients: impl IntoIterator<Item = &'c Arc<ClientInfo>>,
+    messages: impl Into<Messages>,
+    hard_bytes: usize,
+) {
     let mut messages = messages.into();
     messages.bytes.shrink_to_fit();
     let messages = Arc::new(messages);
     // A client that is being disconnected gets nothing more.
-    for client in clients.iter().filter(|client| !client.killed.load(Ordering::Relaxed)) {
+    for client in clients.into_iter().filter(|client| !client.killed.load(Ordering::Relaxed)) {
         let bytes = client.mail.put(messages.clone()) + client.output_buffer_bytes.load(Ordering::Relaxed);
         if hard_bytes > 0 && bytes > hard_bytes {
             tracing::warn!(

@@ -2,11 +2,11 @@
 //! it in the opposite order.
 
 use std::ffi::OsString;
+use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use holdfast_ids::Zone;
 use holdfast_replication::bus::HoldWrites;
@@ -44,8 +44,9 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
     match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // On the terminal for the operator who starts the node, and in the log for later.
-            eprintln!("holdfast: {error}");
+            // On the terminal for the operator who starts the node, and in the log for later. `eprintln!`
+            // would panic on a full disk. The exit code still tells of the failure then.
+            writeln!(std::io::stderr(), "holdfast: {error}").ok();
             tracing::error!(%error, "the node does not start");
             ExitCode::FAILURE
         }
@@ -405,9 +406,7 @@ pub(crate) fn server_callbacks(
         hold_writes: hold_writes(&parts.pause),
         deliver: Arc::new(move |published| {
             let hard_bytes = config.load().client_output_buffer_limit.pubsub.hard_bytes;
-            if !channels.is_deaf_to_members.load(Ordering::Acquire) {
-                channels.deliver(&[&published], hard_bytes);
-            }
+            channels.deliver_from_other_node(&published, hard_bytes);
         }),
         accept_server: Arc::new(move |connection| match connection.kind() {
             FrameKind::Figures => drop(platform::spawn(watched.clone().answer_node(connection))),

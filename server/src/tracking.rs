@@ -307,7 +307,7 @@ impl Tracking {
     }
 
     fn send(&self, to: &Arc<ClientInfo>, message: Vec<u8>) {
-        send_to_clients(std::slice::from_ref(to), message, self.hard_bytes.load(Ordering::Relaxed));
+        send_to_clients([to], message, self.hard_bytes.load(Ordering::Relaxed));
     }
 
     /// FLUSHALL or FLUSHDB: everything that clients have cached is void, even if there was nothing to delete.

@@ -46,9 +46,10 @@ impl Connection {
     /// `None`: it cannot move, and its connection is closed.
     pub(super) async fn leave(&mut self) -> io::Result<Option<Box<Carried>>> {
         let (node, info) = (self.worker.node.clone(), self.session.info.clone());
-        // Their publishers are told that this subscriber has got them.
+        // Their publishers are told that this subscriber has got them. The successor may recall it before
+        // this node knows that it has become a replica; its slots are closed by then.
         while self.session.subscriptions.count() > 0
-            && node.is_replica()
+            && (node.is_replica() || !node.store.slots().are_open_to_commands())
             && node.service.workers_with_messages.load(Acquire) > 0
         {
             platform::sleep_ms(CHECK_PERIOD_MS).await;
@@ -91,11 +92,9 @@ fn passwords_of(user: &User) -> Option<Vec<String>> {
 }
 
 fn login_of(Session { login, .. }: &Session) -> Option<MovedLogin> {
-    login.is_authenticated.then(|| MovedLogin {
-        user: login.user.name.to_string(),
-        passwords: passwords_of(&login.user),
-        is_on_trial: login.is_on_trial(),
-    })
+    login
+        .is_authenticated
+        .then(|| MovedLogin { user: login.user.name.to_string(), passwords: passwords_of(&login.user) })
 }
 
 /// Everything but the login, which may still change.
@@ -172,7 +171,8 @@ fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Result<(),
 
 fn log_in(node: &Node, session: &mut Session, login: &MovedLogin) -> Result<(), &'static str> {
     let (is_sure, table) = (node.is_sure_of_users(), node.users.table());
-    let is_same = |user: &User| passwords_of(user) == login.passwords && (user.is_on() || !login.is_on_trial);
+    // CLIENT KILL USER does not reach a session between two masters, so one whose user is off ends here.
+    let is_same = |user: &User| passwords_of(user) == login.passwords && user.is_on();
     let user = table.get(login.user.as_bytes()).filter(|user| is_same(user)).ok_or("its user has changed")?;
     let proof = match &login.passwords {
         None => Proof::Password("".into()),

@@ -175,8 +175,6 @@ pub struct MovedLogin {
     /// The hashes of that user's passwords; `None` for `nopass`. With others it may be a new user of the same
     /// name.
     pub passwords: Option<Vec<String>>,
-    /// The member may have lacked newer users when it let the client in.
-    pub is_on_trial: bool,
 }
 
 /// An open MULTI.

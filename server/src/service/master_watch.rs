@@ -87,8 +87,6 @@ impl Watch {
             before.is_some()
         });
         let (Some(before), Some(shard)) = (before, shard) else { return };
-        let is_deaf = shard.master == me || course.successor == Some(me);
-        node.channels.is_deaf_to_members.store(is_deaf, Ordering::Release);
         match (course.successor, before.successor) {
             (Some(successor), earlier) if earlier != Some(successor) && shard.master == me => {
                 self.briefing = JoinSet::new();

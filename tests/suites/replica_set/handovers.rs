@@ -223,6 +223,60 @@ fn a_successor_takes_no_client_for_idle_and_expires_no_key_behind_a_subscribers_
 }
 
 #[test]
+fn a_message_that_waits_for_a_slow_replica_reaches_the_subscribers_of_the_successor() {
+    let set = ReplicaSet::formed(SUITE, "held-message", &["--cluster-node-timeout", "30000"]);
+    for round in 0..6 {
+        let (master, successor, slow) = (round % 3, (round + 1) % 3, (round + 2) % 3);
+        let (mut subscriber, mut publisher) = (set.service_client(successor), set.service_client(master));
+        dialogue(&mut subscriber, &[("SUBSCRIBE news", "subscribe")]);
+        set.pause(slow);
+        publisher.send_raw(format!("SET key {round}\r\nPUBLISH news first\r\n").as_bytes()).unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                std::thread::sleep(Duration::from_millis(300));
+                set.resume(slow);
+            });
+            std::thread::sleep(Duration::from_millis(30));
+            set.ask(successor, &["CLUSTER", "FAILOVER"]);
+        });
+        let is_acknowledged = publisher.read().and_then(|_| publisher.read()).is_ok();
+        say(&mut set.service_client(successor), "PUBLISH news second");
+        // On a busy machine it may come too late, and is disconnected.
+        if let (true, Ok(message)) = (is_acknowledged, subscriber.read()) {
+            assert_eq!(message.flat(), "message news first", "round {round}");
+        }
+        set.wait_until_settled();
+        if set.master() != successor {
+            set.hand_over_to(successor);
+        }
+    }
+}
+
+#[test]
+fn a_subscriber_gets_nothing_that_another_member_passes_on() {
+    let set = ReplicaSet::formed(SUITE, "passed-on", &[]);
+    let [mut moving, mut staying] = [set.service_client(0), set.client(0)];
+    [&mut moving, &mut staying].into_iter().for_each(|it| dialogue(it, &[("SUBSCRIBE news", "subscribe")]));
+    // As a former master's message does that comes late, when the subscriber has got it there already.
+    set.ask(1, &["PUBLISH", "news", "passed-on"]);
+    assert_eq!(staying.read().unwrap().flat(), "message news passed-on");
+    set.ask(0, &["PUBLISH", "news", "own"]);
+    assert_eq!(moving.read().unwrap().flat(), "message news own");
+}
+
+#[test]
+fn a_session_whose_user_is_off_does_not_move() {
+    let set = ReplicaSet::formed(SUITE, "user-off", &[]);
+    let [mut admin, mut client] = [1, 1].map(|member| set.service_client(member));
+    dialogue(&mut admin, &[("ACL SETUSER app on >secret ~* +@all", "OK")]);
+    dialogue(&mut client, &[("AUTH app secret", "OK")]);
+    dialogue(&mut admin, &[("ACL SETUSER app off", "OK")]);
+    dialogue(&mut client, &[("PING", "PONG")]);
+    set.hand_over_to(1);
+    assert_closed(&mut client);
+}
+
+#[test]
 fn a_successor_does_not_wait_for_a_subscriber_that_has_disconnected() {
     let set = ReplicaSet::formed(SUITE, "gone", &[]);
     let waits = |member: usize| set.nodes[member].log().matches("have not all arrived").count();
