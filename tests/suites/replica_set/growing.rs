@@ -130,3 +130,21 @@ fn a_lone_node_whose_queue_is_empty_serves_at_once() {
     set.restart(0);
     assert_eq!(call(&mut set.service_client(0), "LPUSH queue job"), "1");
 }
+
+#[test]
+fn a_master_whose_queue_is_empty_does_not_join_a_node_that_has_keys() {
+    let mut set = ReplicaSet::stopped(SUITE, "wrong-way", 2, &[]);
+    for (index, command) in [["FUNCTION", "LOAD", LIBRARY], ["SET", "left", "over"]].iter().enumerate() {
+        let mut lone = Node::started(SUITE.binary, &set.directory_of(index), &[]);
+        assert!(!lone.client().call(command).is_error_code("ERR"));
+        assert!(lone.terminate().success());
+        set.restart(index);
+    }
+    let answer = || call(&mut set.service_client(0), "FCALL answer 0");
+    assert_eq!(answer(), "42");
+    let add = format!("cluster add {} --port {}", set.addresses()[1], set.nodes[0].port);
+    assert!(crate::members::tool(&add).unwrap_err().contains("with an empty directory"));
+    let met = call(&mut set.client(0), &format!("CLUSTER MEET 127.0.0.1 {}", set.nodes[1].port));
+    assert!(met.contains("ERR"), "{met}");
+    assert_eq!(answer(), "42");
+}

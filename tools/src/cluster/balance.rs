@@ -154,6 +154,10 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         sleep(POLL_INTERVAL);
     };
     if !has_joined {
+        ensure!(
+            !is_replica_set || new.cluster_nodes()?.iter().all(|line| line.id != id || line.slots.is_empty()),
+            "{node} is the master of a replica set of its own. Nothing was changed. Start the new member with an empty directory"
+        );
         // Every master must have the same functions. Otherwise clients of a slot that moves could not call
         // theirs any more.
         if !is_replica_set && new.replica_set()?.is_none() {

@@ -222,9 +222,15 @@ impl Cluster {
         self.send(now_ms, Destination::Address(to), welcome, out);
     }
 
-    /// Whether this node can give up its cluster and join another one.
+    /// Whether this node can give up its cluster and join another one. The master of a replica set cannot,
+    /// even without keys: its queue may be empty just now, and it has functions and tokens of locks.
     pub(super) fn may_join(&self) -> bool {
-        self.registry.nodes.len() == 1 && self.registry.nodes.contains_key(&self.me) && !self.holds_keys
+        let has_slots = |(shard, _)| self.registry.slots.of_shard(shard).next().is_some();
+        self.registry.nodes.len() == 1
+            && self.registry.nodes.contains_key(&self.me)
+            && !self.holds_keys
+            && !(self.myself.address.replica_set.is_some()
+                && self.registry.shard_of(self.me).is_some_and(has_slots))
     }
 
     pub(super) fn join_request(&self, token: u64) -> Option<JoinRequest> {
