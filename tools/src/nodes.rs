@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_server::config::BUS_PORT_OFFSET;
 use holdfast_server::health::node_line::parse_fields;
 pub use holdfast_server::health::node_line::{NodeLine, address_text, parse_nodes};
@@ -153,8 +153,13 @@ impl NodeClient {
     /// For commands that are about the members of a replica set.
     ///
     /// # Errors
-    /// When this is a `service-port`, and as [`Self::call`].
+    /// When this is a `service-port` or a `sentinel-port`, and as [`Self::call`].
     pub fn check_own_port(&mut self) -> Result<()> {
+        ensure!(
+            self.fields(&["INFO", "server"])?.get("redis_mode").is_none_or(|mode| mode != "sentinel"),
+            "{} answers as a Sentinel, which is for applications. Name a member's own port: `port` in its configuration",
+            self.address
+        );
         match self.replica_set()? {
             Some(name) if !self.is_in_cluster_mode()? => bail!(
                 "{} is a service-port of replica set {name}, which is for applications. Name a member's own port: `port` in its configuration",

@@ -103,6 +103,7 @@ fn write_in_sync(
     mut field: impl FnMut(&str, Arguments<'_>),
 ) {
     let Some(me) = view.myself() else { return };
+    field("write_ack", format_args!("{}", if is_in_sync { "in-sync" } else { "local" }));
     if me.replica_of.is_some() {
         field("in_sync", format_args!("{}", u8::from(me.in_sync)));
         return;
@@ -111,7 +112,6 @@ fn write_in_sync(
         Some(node) => format!("{}:{}", node.record.address.ip, node.record.address.port),
         None => "?".to_owned(),
     };
-    field("write_ack", format_args!("{}", if is_in_sync { "in-sync" } else { "local" }));
     let waited_for = state.replicas.iter().filter(|replica| replica.waited_for);
     let parts: Vec<String> = match state.own {
         Some(own) => std::iter::once(name_of(own).to_owned())

@@ -92,6 +92,8 @@ pub struct Figures {
     pub cannot_open_service_port: bool,
     /// Databases that its clients can select; `None` on a lone node.
     pub databases: Option<u64>,
+    /// Whether it has `write-ack local`.
+    pub acknowledges_locally: Option<bool>,
     /// When memory is full it evicts keys, and refuses no writes.
     pub evicts_keys: bool,
     /// Free bytes on the disk of its log.

@@ -65,6 +65,7 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
             keys_without_slots(node),
             service_port(node),
             databases(node, nodes),
+            write_ack(node, nodes),
             memory(node),
             disk(node),
             slow_disk(node),
@@ -206,6 +207,15 @@ fn databases(node: &Node, nodes: &[Node]) -> Found {
             ),
             format!("restart it with {directive} {most}"),
         )
+    })
+}
+
+/// The master's setting counts, so one file that differs takes the promise away with a failover.
+fn write_ack(node: &Node, nodes: &[Node]) -> Found {
+    let is_local = |node: &Node| node.figures.as_ref().filter(|_| !node.is_witness)?.acknowledges_locally;
+    (node.is_of_replica_set && is_local(node)? && nodes.iter().any(|other| is_local(other) == Some(false))).then(|| {
+        let what = "it has write-ack local, others have in-sync: if it fails as master, acknowledged writes are lost";
+        (what.to_owned(), "restart it with write-ack in-sync".to_owned())
     })
 }
 

@@ -304,6 +304,7 @@ pub fn figures(own: &Fields) -> Figures {
         maxmemory: number("maxmemory").unwrap_or(0),
         cannot_open_service_port: text("service_port_state") == "failed",
         databases: number("databases"),
+        acknowledges_locally: own.get("write_ack").map(|ack| ack == "local"),
         evicts_keys: own.get("maxmemory_policy").is_some_and(evicts),
         disk_free_bytes: number("disk_free_bytes"),
         checkpoint_needs_bytes: number("checkpoint_needs_bytes"),

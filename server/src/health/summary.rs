@@ -46,7 +46,13 @@ pub fn copies(cluster: &ClusterState) -> String {
         1 => ", and a witness".to_owned(),
         count => format!(", and {count} witnesses"),
     };
-    format!("{copies}, on {machines}{witnesses}; {spare}")
+    let is_local = |node: &Node| {
+        !node.slots.is_empty()
+            && node.figures.as_ref().is_some_and(|it| it.acknowledges_locally == Some(true))
+    };
+    let loss =
+        if cluster.nodes.iter().any(is_local) { "; write-ack local: a failover may lose writes" } else { "" };
+    format!("{copies}, on {machines}{witnesses}; {spare}{loss}")
 }
 
 /// The addresses that applications are given for a replica set: a label and a text for each kind of port.

@@ -240,9 +240,11 @@ fn tools_say_what_members_lack_and_one_that_stops_waits_for_a_slow_master() {
     let mut set = ReplicaSet::stopped(SUITE, "lacking", 3, &options);
     let metrics_port = free_port();
     set.nodes[0].add_options(&["--databases", "32"]);
-    set.nodes[2].add_options(&["--metrics-port", &metrics_port.to_string()]);
+    set.nodes[2].add_options(&["--metrics-port", &metrics_port.to_string(), "--write-ack", "local"]);
     set.restart_all();
     let all = set.addresses();
+    let on_sentinel_port = tool(&format!("status --port {}", set.sentinel_address(0).port()));
+    assert_has(&on_sentinel_port.unwrap_err(), &["answers as a Sentinel"]);
     let at = format!("--port {}", set.nodes[0].port);
     let status = || tool(&format!("status {at}")).unwrap_or_else(|text| text);
     assert_has(&status(), &[&set.service_address(0).to_string()]);
@@ -255,6 +257,7 @@ fn tools_say_what_members_lack_and_one_that_stops_waits_for_a_slow_master() {
     let other_program = std::net::TcpListener::bind(set.service_address(2)).expect("the port is closed");
     set.form();
     assert_has(&status(), &["PROBLEM", &format!("{}: it has databases 16, others have 32", all[1])]);
+    assert_has(&status(), &[&format!("{}: it has write-ack local, others have in-sync", all[2])]);
     let until_readyz_says = |text: &str| {
         set.wait_until(text, PATIENCE, || {
             Some(web::get(metrics_port, "/readyz").1).filter(|it| it.trim() != text)
@@ -280,6 +283,20 @@ fn tools_say_what_members_lack_and_one_that_stops_waits_for_a_slow_master() {
     set.resume(0);
     assert!(set.nodes[1].wait().success());
     assert!(!set.nodes[1].log().contains("still in the in-sync set"), "{}", set.nodes[1].log());
+}
+
+#[test]
+fn create_succeeds_again_only_when_all_members_are_well() {
+    let set = ReplicaSet::formed(SUITE, "again", &[]);
+    let limit = |count| assert!(set.ask(0, &["CONFIG", "SET", "min-replicas-to-write", count]).is_ok());
+    limit("3");
+    std::thread::scope(|scope| {
+        let create = scope.spawn(|| tool(&format!("cluster create {}", set.addresses().join(" "))));
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        assert!(!create.is_finished());
+        limit("0");
+        assert_has(&create.join().unwrap().unwrap(), &["nothing was changed"]);
+    });
 }
 
 #[test]

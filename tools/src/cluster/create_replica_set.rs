@@ -16,6 +16,10 @@ pub(super) fn create(nodes: &mut [Named], out: &mut dyn Write) -> Result<()> {
     let name = common_name(nodes)?;
     check_counts(nodes)?;
     if is_formed(nodes)? {
+        // An interrupted run may have left replicas that still copy.
+        if nodes.iter().all(|node| node.members.len() == nodes.len()) {
+            wait_until_safe(nodes)?;
+        }
         return Ok(writeln!(out, "these nodes are the replica set {name} already; nothing was changed")?);
     }
     check_no_strangers(nodes)?;
