@@ -15,6 +15,8 @@ use crate::route::route_of_set;
 
 /// The outcome is awaited for this long. The members give a handover up in half of that time.
 const PATIENCE_MS: u64 = 2 * HANDOVER_MS_MAX;
+/// How long a refused proposal waits for the change that was in its way to reach this member.
+const VIEW_MS_MAX: u64 = 1000;
 
 /// Why the master has not changed, as far as this member knows. Displays as the error reply of FAILOVER.
 #[derive(Debug, PartialEq, Eq)]
@@ -119,11 +121,7 @@ pub async fn hand_over(
     target: Option<(String, u16)>,
     timeout_ms: Option<u64>,
 ) -> Result<(), HandoverError> {
-    let begin = beginning(&cluster.view(), target.as_ref())?;
-    let Change::BeginHandover { to, .. } = begin else { unreachable!("`beginning` makes no other change") };
-    let Outcome::Epoch(epoch) = cluster.propose(begin).await.map_err(HandoverError::NotMade)? else {
-        return Err(HandoverError::Undecided);
-    };
+    let (epoch, to) = begin(cluster, target.as_ref()).await?;
     if let Some(timeout_ms) = timeout_ms.filter(|ms| *ms < PATIENCE_MS) {
         if let Some(outcome) = platform::within_ms(timeout_ms, outcome(cluster, epoch, to)).await {
             return outcome;
@@ -136,6 +134,41 @@ pub async fn hand_over(
     platform::within_ms(PATIENCE_MS, outcome(cluster, epoch, to))
         .await
         .unwrap_or(Err(HandoverError::Undecided))
+}
+
+/// Returns the handover's epoch and its successor. A proposal is refused if the in-sync set has changed since
+/// this member's view. It is made once more then, unless another master leads.
+async fn begin(cluster: &Handle, target: Option<&(String, u16)>) -> Result<(Epoch, NodeId), HandoverError> {
+    let propose = async |view: &View| {
+        let change = beginning(view, target)?;
+        let Change::BeginHandover { to, .. } = change else {
+            unreachable!("`beginning` makes no other change")
+        };
+        match cluster.propose(change).await.map_err(HandoverError::NotMade)? {
+            Outcome::Epoch(epoch) => Ok((epoch, to)),
+            _ => Err(HandoverError::Undecided),
+        }
+    };
+    let (mut changes, view) = (cluster.view_changes(), cluster.view());
+    let refusal = match propose(&view).await {
+        Err(refusal @ HandoverError::NotMade(_)) => refusal,
+        outcome => return outcome,
+    };
+    let (_, known) = register_of_set(&view)?;
+    let newer_view = async {
+        loop {
+            let view = cluster.view();
+            let (_, register) = register_of_set(&view).ok()?;
+            if register.expected() != known.expected() {
+                return (register.epoch == known.epoch).then(|| view.clone());
+            }
+            changes.changed().await.ok()?;
+        }
+    };
+    match platform::within_ms(VIEW_MS_MAX, newer_view).await.flatten() {
+        Some(view) => propose(&view).await,
+        None => Err(refusal),
+    }
 }
 
 /// Waits until this member's registry shows how the handover of this epoch has ended.
