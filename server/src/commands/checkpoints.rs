@@ -58,6 +58,10 @@ pub fn shutdown(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     }
     let request = ShutdownRequest { checkpoint: !has("NOSAVE"), hand_over: !has("NOW") && !has("FORCE") };
     context.node.shutdown.request(request);
+    // The stop waits for the clients of `service-port`.
+    if context.session.info.is_of_service_port {
+        return Ok(Next::Close);
+    }
     // As in Redis, there is no reply: the connection is closed when the node stops.
     Ok(Next::ReplyLater(Box::pin(std::future::pending())))
 }

@@ -29,6 +29,7 @@ mod reference;
 pub use directives::{has_credentials, is_secret};
 pub use file::{ConfigError, ConfigErrors, Invocation, Line, Source};
 pub use key_events::KeyEvents;
+pub use replica_set::check_replica_set_name;
 pub use setting_types::{
     AllowedFrom, AppendFsync, CertificateUser, EndpointType, LogFormat, LogLevel, MaxmemoryPolicy,
     MemoryShare, OutputLimit, OutputLimits, RdbFormat, TlsAuthClients, WriteAck,

@@ -5,6 +5,21 @@ use super::settings::Config;
 /// The longest name of a replica set, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 
+/// Checks the name of a replica set.
+///
+/// # Errors
+/// Says which names are allowed.
+pub fn check_replica_set_name(name: &str) -> Result<(), String> {
+    // Sentinel clients split events at spaces, and INFO's fields at commas.
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    if name.len() > NAME_BYTES_MAX || !name.bytes().all(is_allowed) {
+        return Err(format!(
+            "replica-set {name:?} is refused: take up to {NAME_BYTES_MAX} letters, digits, dots, hyphens and underscores"
+        ));
+    }
+    Ok(())
+}
+
 impl Config {
     /// Checks `replica-set`, and the directives that belong to it.
     ///
@@ -24,13 +39,7 @@ impl Config {
                 ))
             });
         }
-        // Sentinel clients split events at spaces, and INFO's fields at commas.
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-        if name.len() > NAME_BYTES_MAX || !name.bytes().all(is_allowed) {
-            return Err(format!(
-                "replica-set {name:?} is refused: take up to {NAME_BYTES_MAX} letters, digits, dots, hyphens and underscores"
-            ));
-        }
+        check_replica_set_name(name)?;
         let ports = [
             ("service-port", self.service_port),
             ("sentinel-port", self.sentinel_port),

@@ -166,6 +166,9 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
         () if begins("TAKES NO WRITES: import") => "holdfast import --switch, or --cancel (docs/moving.md)",
         () if begins("TAKES NO WRITES") => "free space on its disk, or replace the disk",
         () if begins("master gone: WILL") => "nothing: it takes over in a moment",
+        () if is_down(Cause::Minority) || begins("master gone: NO MAJORITY") => {
+            "start the nodes that do not answer; if most are lost for good: holdfast cluster recover (docs/operations.md)"
+        }
         () if begins("master gone") || begins("DOWN") => "start the nodes that do not answer",
         () => "nothing if it was just started; else its log says why",
     };

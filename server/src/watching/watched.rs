@@ -173,6 +173,9 @@ impl Watched {
 /// Why no client should be sent to a node that has started. systemd must not wait for this: its next command
 /// may be the one that cures it.
 fn why_of_no_use(node: &Node) -> Option<&'static str> {
+    if node.cluster.is_none() && node.is_replica() {
+        return Some("it only reads a member's directory");
+    }
     (node.cluster.as_ref()?.view().figures.slots_assigned == 0).then_some("in no cluster that has slots")
 }
 

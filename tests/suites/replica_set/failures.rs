@@ -81,6 +81,17 @@ fn no_acknowledged_write_is_lost_and_none_runs_twice_when_the_master_dies_or_fal
 }
 
 #[test]
+fn a_member_without_a_majority_names_the_recovery() {
+    let mut set = ReplicaSet::formed(SUITE, "no-majority", &[]);
+    (0..2).for_each(|index| set.kill9(index));
+    set.wait_until("status to name it", PATIENCE, || {
+        let text =
+            crate::members::tool(&format!("status --port {}", set.nodes[2].port)).unwrap_or_else(|it| it);
+        (!text.contains("holdfast cluster recover")).then_some(text)
+    });
+}
+
+#[test]
 fn a_member_that_is_cut_off_closes_its_port_and_its_clients_are_given_nothing() {
     let mut set = ReplicaSet::stopped(SUITE, "cut_off", 3, &[]);
     let metrics = free_port();

@@ -129,6 +129,14 @@ fn a_lone_node_whose_queue_is_empty_serves_at_once() {
     assert!(lone.terminate().success());
     set.restart(0);
     assert_eq!(call(&mut set.service_client(0), "LPUSH queue job"), "1");
+
+    // As when the line `replica-set` is lost from its file.
+    set.stop(0);
+    let port = holdfast_tests::ports::free_port();
+    let _reader = Node::started(SUITE.binary, &set.directory_of(0), &["--metrics-port", &port.to_string()]);
+    wait_for("/readyz to say why it takes no writes", PATIENCE, || {
+        Some(holdfast_tests::web::get(port, "/readyz").1).filter(|text| !text.contains("only reads"))
+    });
 }
 
 #[test]

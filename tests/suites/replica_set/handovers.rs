@@ -229,6 +229,7 @@ fn a_message_that_waits_for_a_slow_replica_reaches_the_subscribers_of_the_succes
         let (master, successor, slow) = (round % 3, (round + 1) % 3, (round + 2) % 3);
         let (mut subscriber, mut publisher) = (set.service_client(successor), set.service_client(master));
         dialogue(&mut subscriber, &[("SUBSCRIBE news", "subscribe")]);
+        dialogue(&mut publisher, &[("PING", "PONG")]);
         set.pause(slow);
         publisher.send_raw(format!("SET key {round}\r\nPUBLISH news first\r\n").as_bytes()).unwrap();
         std::thread::scope(|scope| {
@@ -237,7 +238,7 @@ fn a_message_that_waits_for_a_slow_replica_reaches_the_subscribers_of_the_succes
                 set.resume(slow);
             });
             std::thread::sleep(Duration::from_millis(30));
-            set.ask(successor, &["CLUSTER", "FAILOVER"]);
+            set.ask(master, &["FAILOVER", "TO", "127.0.0.1", &set.nodes[successor].port.to_string()]);
         });
         let is_acknowledged = publisher.read().and_then(|_| publisher.read()).is_ok();
         say(&mut set.service_client(successor), "PUBLISH news second");
@@ -262,6 +263,15 @@ fn a_subscriber_gets_nothing_that_another_member_passes_on() {
     assert_eq!(staying.read().unwrap().flat(), "message news passed-on");
     set.ask(0, &["PUBLISH", "news", "own"]);
     assert_eq!(moving.read().unwrap().flat(), "message news own");
+}
+
+#[test]
+fn the_client_that_sends_shutdown_does_not_delay_the_stop() {
+    let mut set = ReplicaSet::formed(SUITE, "shutdown", &[]);
+    let mut client = set.service_client(0);
+    send(&mut client, "SHUTDOWN");
+    assert!(set.nodes[0].wait().success());
+    assert!(!set.nodes[0].log().contains("before they have taken their replies"), "{}", set.nodes[0].log());
 }
 
 #[test]

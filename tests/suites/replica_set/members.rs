@@ -306,6 +306,7 @@ fn up_starts_a_replica_set_that_comes_back_with_its_data() {
     let (dir, port) = (&local.dir, local.first_port);
     let up = |option: &str| tool(&format!("up{option} --detach --dir {dir} --port {port}"));
     let ask = |port: u16, words: &[&str]| holdfast_tests::client::Client::connect(port).unwrap().call(words);
+    assert_has(&up(" --replica-set a,b").unwrap_err(), &["letters, digits"]);
     let url = format!("redis://127.0.0.1:{}/0", port + 3);
     assert_has(
         &up(" --replica-set").unwrap(),

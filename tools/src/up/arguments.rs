@@ -13,6 +13,7 @@ pub struct UpArguments {
     /// after their data ports lead to the master, and the next three answer as Sentinels
     #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "main")]
     #[arg(conflicts_with_all = ["masters", "replicas"])]
+    #[arg(value_parser = |name: &str| holdfast_server::config::check_replica_set_name(name).map(|()| name.to_owned()))]
     pub(super) replica_set: Option<String>,
     /// Number of masters; at least three, so that a majority is left when one machine fails
     #[arg(long, default_value_t = 3)]
