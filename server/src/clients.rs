@@ -111,6 +111,9 @@ pub struct ClientInfo {
     pub is_forwarded: AtomicBool,
     /// The member that forwards it has said that it has closed its side.
     pub has_hung_up: AtomicBool,
+    /// The member that it is connected to stops. A blocking command, also one in which it is blocked,
+    /// takes nothing any more: it waits until the connection is closed.
+    pub gets_no_jobs: AtomicBool,
     /// It gets another client's invalidations (CLIENT TRACKING … REDIRECT).
     pub is_redirect_target: AtomicBool,
     /// Its socket, once a worker has the connection.
@@ -217,6 +220,12 @@ impl ClientInfo {
         if self.stay.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, recalled).is_ok() {
             self.wake.send();
         }
+    }
+
+    /// Sets [`Self::gets_no_jobs`].
+    pub fn withhold_jobs(&self) {
+        self.gets_no_jobs.store(true, Ordering::Release);
+        self.wake.send();
     }
 
     /// Closes the connection soon, because of `client-output-buffer-limit`.
@@ -472,6 +481,7 @@ impl Clients {
             stay: Stay::default(),
             is_forwarded: AtomicBool::new(false),
             has_hung_up: AtomicBool::new(false),
+            gets_no_jobs: AtomicBool::new(false),
             is_redirect_target: AtomicBool::new(false),
             socket: OnceLock::new(),
             wake: WakeSignal::default(),

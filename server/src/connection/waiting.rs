@@ -35,11 +35,13 @@ impl Connection {
             if self.input_is_over && ends_with_client {
                 break Err(Then::Close);
             }
-            if self.session.info.stay.is_recalled() {
-                if ends_with_recall {
-                    break Err(Then::Leave);
-                }
-                self.session.info.blocked.lock().iter().for_each(|blocked| blocked.withdraw());
+            let info = &self.session.info;
+            let is_recalled = info.stay.is_recalled();
+            if is_recalled && ends_with_recall {
+                break Err(Then::Leave);
+            }
+            if is_recalled || info.gets_no_jobs.load(Ordering::Acquire) {
+                info.blocked.lock().iter().for_each(|blocked| blocked.withdraw());
             }
             tokio::select! {
                 biased;

@@ -50,6 +50,8 @@ pub enum Kind {
     /// The first answer to [`Kind::Recall`] if the client has logged in: its further input may be read and
     /// kept for the next master. A stranger gets no memory for that.
     ReadAhead = 12,
+    /// To the master: the forwarding member stops. The client's blocking commands take nothing any more.
+    Stopping = 13,
 }
 
 /// One message.
@@ -76,7 +78,7 @@ impl<'a> Message<'a> {
     /// Takes the first message off a frame's body. `None`: it is cut short, or of an unknown kind.
     pub fn read(frame: &mut &'a [u8]) -> Option<Self> {
         use Kind::*;
-        const KINDS: [Kind; 12] = [
+        const KINDS: [Kind; 13] = [
             Open,
             Data,
             Credit,
@@ -89,6 +91,7 @@ impl<'a> Message<'a> {
             Handover,
             Alive,
             ReadAhead,
+            Stopping,
         ];
         let (number, rest) = frame.split_first()?;
         let kind = *KINDS.get(usize::from(*number).checked_sub(1)?)?;

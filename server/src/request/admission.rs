@@ -1,6 +1,7 @@
 //! The checks before any lock: password and rights, subscriptions, MULTI, pauses.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use holdfast_cluster::view::Routes;
 use holdfast_ids::SlotId;
@@ -47,6 +48,12 @@ pub(super) fn admit(
         .is_some_and(|routes| waits_for_handover(node, routes.refresh(), session, call));
     if let (true, Some(routes)) = (session.info.is_of_service_port, &scratch.routes) {
         check_serves(node, routes.known(), session)?;
+        if matches!(call.handler, Handler::Blocking(_))
+            && session.transaction.is_none()
+            && session.info.gets_no_jobs.load(Ordering::Acquire)
+        {
+            return Err(Stop::Wait(Box::pin(std::future::pending())));
+        }
         // These say the node's role, which on this port is always master.
         if matches!(call.id, CommandId::Info | CommandId::Hello) && node.is_member_out_of_service() {
             return Err(Stop::TryAgain);

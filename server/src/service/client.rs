@@ -140,7 +140,16 @@ async fn forward(
         body::encode(&Opening { id, address, local_address, connected_at_ms, epoch: epoch.0, start });
     channel.send(Kind::Open, &opening.ok()?);
     let (unsent, ahead) = (unread.into(), Vec::new());
-    let mut requests = Requests { worker, input, channel, unsent, ahead, is_over: false, sent_last: None };
+    let mut requests = Requests {
+        worker,
+        input,
+        channel,
+        unsent,
+        ahead,
+        is_over: false,
+        has_told_of_stop: false,
+        sent_last: None,
+    };
     let killed_or_sent = poll_fn(|context| requests.poll_send(context));
     let returned = tokio::select! {
         biased;
@@ -167,6 +176,8 @@ struct Requests<'a> {
     ahead: Vec<u8>,
     /// The end of the input was read after the recall. The next stay reads it again.
     is_over: bool,
+    /// [`Kind::Stopping`] is sent.
+    has_told_of_stop: bool,
     /// [`Kind::End`] or [`Kind::Recall`], once that is sent.
     sent_last: Option<Kind>,
 }
@@ -178,6 +189,10 @@ impl Requests<'_> {
         while client.wake.poll_received(context).is_ready() {}
         if client.killed.load(Ordering::Acquire) {
             return Poll::Ready(());
+        }
+        if client.gets_no_jobs.load(Ordering::Acquire) && !std::mem::replace(&mut self.has_told_of_stop, true)
+        {
+            channel.send(Kind::Stopping, &[]);
         }
         if client.stay.is_recalled() && self.sent_last != Some(Kind::Recall) {
             self.send_last(Kind::Recall);

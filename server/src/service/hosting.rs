@@ -60,7 +60,8 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
             channel.on_last(Last::Close);
             channel.client.kill();
         }
-        (Kind::End | Kind::Recall | Kind::Close, None) => {}
+        (Kind::Stopping, Some(channel)) => channel.client.withhold_jobs(),
+        (Kind::End | Kind::Recall | Kind::Close | Kind::Stopping, None) => {}
         (Kind::LoadedScript, _) => node.scripts.keep_loaded(Sha::of(message.body), message.body),
         (Kind::EvaluatedScript, _) => node.scripts.keep_evaluated(Sha::of(message.body), message.body),
         (Kind::Handover, _) => {

@@ -217,6 +217,13 @@ pub async fn close_clients(node: &Node) {
     };
     platform::within_ms(QUIET_PATIENCE_MS, all_moved).await;
     node.service.course.send_modify(|course| course.way = Way::STOPPING);
+    // After a handover the other members recall theirs.
+    let is_to_close = |client: &Arc<ClientInfo>| client.socket.get().is_some() || !node.is_replica();
+    // When one connection of Celery's worker is closed, it drops the others, and with them a job that BRPOP
+    // has just brought. So workers get no more jobs, and time to confirm the last ones, before any close.
+    if of_service_port().filter(is_to_close).inspect(|client| client.withhold_jobs()).count() > 0 {
+        platform::sleep_ms(QUIET_MS).await;
+    }
     let began_ms = platform::monotonic_ms();
     let all_closed = async {
         while of_service_port().next().is_some() {
@@ -227,8 +234,7 @@ pub async fn close_clients(node: &Node) {
             };
             for client in of_service_port() {
                 let is_quiet = now_ms.abs_diff(client.last_command_at_ms.load(Ordering::Relaxed)) >= quiet_ms;
-                // After a handover the other members recall theirs.
-                if is_quiet && (client.socket.get().is_some() || !node.is_replica()) {
+                if is_quiet && is_to_close(&client) {
                     client.recall(|_| true);
                 }
             }

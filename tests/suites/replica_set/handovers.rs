@@ -339,6 +339,39 @@ fn a_member_that_stops_answers_every_request_that_has_run() {
     set.assert_no_errors_logged();
 }
 
+#[test]
+fn a_member_that_stops_hands_out_no_job_after_it_has_closed_a_connection() {
+    let mut set = ReplicaSet::formed(SUITE, "no-job", &[]);
+    let [mut subscriber, mut blocked, mut busy] = [1; 3].map(|member| set.service_client(member));
+    let mut sender = set.service_client(0);
+    dialogue(&mut subscriber, &[("SUBSCRIBE control", "subscribe")]);
+    dialogue(&mut sender, &[("RPUSH backlog job", "1")]);
+    let has_closed = &AtomicBool::new(false);
+    // Neither worker pauses for long: the one gets a job every 5 ms, the other at once.
+    let works_on = |client: &mut Client, command: &[&str]| loop {
+        let is_late = has_closed.load(Ordering::SeqCst);
+        match client.try_call(command) {
+            Ok(_) if !is_late => {}
+            reply => return reply.is_ok(),
+        }
+    };
+    std::thread::scope(|scope| {
+        let blocked = scope.spawn(|| works_on(&mut blocked, &["BRPOP", "jobs", "0"]));
+        let busy = scope.spawn(|| works_on(&mut busy, &["BRPOPLPUSH", "backlog", "backlog", "0"]));
+        scope.spawn(|| {
+            assert_closed(&mut subscriber);
+            has_closed.store(true, Ordering::SeqCst);
+        });
+        set.nodes[1].signal(libc::SIGTERM);
+        while !blocked.is_finished() {
+            say(&mut sender, "LPUSH jobs job");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        assert!(!blocked.join().unwrap() && !busy.join().unwrap());
+    });
+    assert!(set.nodes[1].wait().success());
+}
+
 /// Works like a worker of RQ: tasks of many commands with a pause between them, after which it checks its
 /// connection. Returns whether the connection has ended within a task.
 fn is_closed_within_a_task(mut client: Client, phase: u32, working: &AtomicUsize) -> bool {
