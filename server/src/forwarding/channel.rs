@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use holdfast_replication::wire::frame::FrameKind;
 use tokio::sync::Notify;
 
-use super::messages::{CREDIT_BYTES, Kind, Message, WINDOW_BYTES};
+use super::messages::{CREDIT_BYTES, HEADER_BYTES, Kind, Message, WINDOW_BYTES};
 use crate::clients::ClientInfo;
 
 /// A frame takes no further message above this size, bytes.
@@ -119,6 +120,17 @@ impl Channel {
     /// Sends a message other than data.
     pub fn send(&self, kind: Kind, body: &[u8]) {
         self.outbox.put(Message { kind, channel: self.number, body });
+    }
+
+    /// Sends a message that has a session in it. `false`: it does not fit into a frame, and was not sent. It
+    /// would end the link, and with it the connections of all other clients.
+    #[must_use]
+    pub fn send_session(&self, kind: Kind, body: &[u8]) -> bool {
+        let fits = HEADER_BYTES + body.len() <= FrameKind::Clients.body_max();
+        if fits {
+            self.send(kind, body);
+        }
+        fits
     }
 
     // ---- for the link ----
@@ -254,6 +266,13 @@ mod tests {
         master.widen();
         deliver(&master, &member);
         assert_eq!(sent(), [WINDOW_BYTES - CREDIT_BYTES; 2]);
+    }
+
+    #[test]
+    fn a_session_that_no_frame_holds_is_not_sent() {
+        let (channel, too_large) = (end(), vec![0; FrameKind::Clients.body_max() - HEADER_BYTES + 1]);
+        assert!(!channel.send_session(Kind::Open, &too_large));
+        assert!(channel.outbox.take(Vec::new()).is_none());
     }
 
     #[test]

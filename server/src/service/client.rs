@@ -138,7 +138,9 @@ async fn forward(
     let ClientInfo { id, address, local_address, connected_at_ms, .. } = *outlet.info;
     let opening =
         body::encode(&Opening { id, address, local_address, connected_at_ms, epoch: epoch.0, start });
-    channel.send(Kind::Open, &opening.ok()?);
+    if !opening.is_ok_and(|bytes| channel.send_session(Kind::Open, &bytes)) {
+        return None;
+    }
     let (unsent, ahead) = (unread.into(), Vec::new());
     let mut requests = Requests {
         worker,

@@ -6,13 +6,12 @@ use std::sync::atomic::Ordering;
 use holdfast_ids::Epoch;
 use holdfast_replication::links::connect::{BusConnection, adopt};
 use holdfast_replication::wire::body;
-use holdfast_replication::wire::frame::FrameKind;
 
 use super::link::Link;
 use crate::client_stream::{FromClient, ToClient};
 use crate::connection;
 use crate::forwarding::channel::{Channel, Last};
-use crate::forwarding::messages::{Carried, HEADER_BYTES, Kind, Message, Opening, Start};
+use crate::forwarding::messages::{Carried, Kind, Message, Opening, Start};
 use crate::reply_gate::Outlet;
 use crate::scripts::Sha;
 use crate::worker::{ConnectedClient, Worker};
@@ -97,9 +96,8 @@ fn open(worker: &Rc<Worker>, link: &Rc<Link>, number: u64, opening: Opening) {
         // Unless the other member has recalled it, input may still be on its way.
         let returned = left.filter(|_| channel.last() == Some(Last::Recall));
         let returned = returned.and_then(|(_, carried)| body::encode(&carried).ok());
-        match returned.filter(|bytes| HEADER_BYTES + bytes.len() <= FrameKind::Clients.body_max()) {
-            Some(bytes) => channel.send(Kind::Return, &bytes),
-            None => channel.send(Kind::Close, &[]),
+        if !returned.is_some_and(|bytes| channel.send_session(Kind::Return, &bytes)) {
+            channel.send(Kind::Close, &[]);
         }
     });
 }
