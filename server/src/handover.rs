@@ -23,8 +23,10 @@ const VIEW_MS_MAX: u64 = 1000;
 pub enum HandoverError {
     /// The replica set has no master yet.
     NotFormed,
-    /// Another handover or an election is under way.
+    /// Another handover is under way.
     UnderWay,
+    /// An election is under way. It lasts for as long as no member with all writes answers.
+    Electing,
     /// No handover is under way that could be aborted.
     NoneUnderWay,
     /// The master does not answer this member.
@@ -50,6 +52,9 @@ impl fmt::Display for HandoverError {
                 "ERR this replica set has no master yet: form it with `holdfast cluster create`"
             }
             Self::UnderWay => "ERR FAILOVER already in progress.",
+            Self::Electing => {
+                "ERR there is no master that could hand over: an election is under way. If it does not end, `holdfast status` shows why"
+            }
             Self::NoneUnderWay => "ERR No failover in progress.",
             Self::MasterSilent => {
                 "ERR the master does not answer, so it cannot hand over. An election replaces it"
@@ -70,7 +75,7 @@ impl HandoverError {
     /// The error reply of SENTINEL FAILOVER. Tools for Sentinels know two of them by their code.
     pub fn for_sentinel(&self) -> String {
         match self {
-            Self::UnderWay => "INPROG a handover or an election is under way".to_owned(),
+            Self::UnderWay | Self::Electing => "INPROG a handover or an election is under way".to_owned(),
             Self::NoSuccessor => {
                 "NOGOODSLAVE no replica can take over now: `holdfast status` shows why".to_owned()
             }
@@ -97,8 +102,10 @@ fn beginning(view: &View, target: Option<&(String, u16)>) -> Result<Change, Hand
     let (_, register) = register_of_set(view)?;
     let answering = |id| view.node(id).filter(|node| node.liveness.health == Health::Fine);
     let is_meant = |node: &&NodeView| target.is_none_or(|target| is_at(node, target));
-    if register.pending.is_some() {
-        return Err(HandoverError::UnderWay);
+    match register.pending {
+        Some(Pending::Handover { .. }) => return Err(HandoverError::UnderWay),
+        Some(Pending::Election { .. }) => return Err(HandoverError::Electing),
+        None => {}
     }
     if answering(register.master).is_none() {
         return Err(HandoverError::MasterSilent);

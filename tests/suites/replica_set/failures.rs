@@ -11,6 +11,7 @@ use holdfast_tests::replica_set::ReplicaSet;
 use holdfast_tests::web;
 
 use crate::SUITE;
+use crate::members::tool;
 use crate::one_redis::{assert_closed, dialogue, say, send, wait_for_blocked};
 
 #[test]
@@ -85,10 +86,14 @@ fn a_member_without_a_majority_names_the_recovery() {
     let mut set = ReplicaSet::formed(SUITE, "no-majority", &[]);
     (0..2).for_each(|index| set.kill9(index));
     set.wait_until("status to name it", PATIENCE, || {
-        let text =
-            crate::members::tool(&format!("status --port {}", set.nodes[2].port)).unwrap_or_else(|it| it);
-        (!text.contains("holdfast cluster recover")).then_some(text)
+        let text = tool(&format!("status --port {}", set.nodes[2].port)).unwrap_or_else(|it| it);
+        (!text.contains("holdfast cluster recover") || !text.contains("no_majority")).then_some(text)
     });
+    let mut spare = ReplicaSet::stopped(SUITE, "no-majority-spare", 1, &[]);
+    spare.restart_all();
+    let refusal =
+        tool(&format!("cluster add {} --port {}", spare.addresses()[0], set.nodes[2].port)).unwrap_err();
+    assert!(refusal.contains("hears no majority"), "{refusal}");
 }
 
 #[test]

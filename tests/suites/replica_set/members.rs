@@ -198,6 +198,9 @@ fn two_copies_and_a_witness_lose_nothing_whichever_is_killed() {
         (!waits).then_some(text)
     });
     assert_has(&set.ask(0, &["CLUSTER", "FAILOVER", "FORCE"]).to_string(), &["out of sync"]);
+    set.wait_until("FAILOVER to name the election", PATIENCE, || {
+        Some(set.ask(0, &["FAILOVER"]).flat()).filter(|reply| !reply.contains("an election is under way"))
+    });
     let (all, at) = (set.addresses(), format!("--port {}", set.nodes[2].port));
     for (command, why) in [
         (format!("remove {} {at}", all[1]), "a master that has failed"),
@@ -307,6 +310,9 @@ fn up_starts_a_replica_set_that_comes_back_with_its_data() {
     let up = |option: &str| tool(&format!("up{option} --detach --dir {dir} --port {port}"));
     let ask = |port: u16, words: &[&str]| holdfast_tests::client::Client::connect(port).unwrap().call(words);
     assert_has(&up(" --replica-set a,b").unwrap_err(), &["letters, digits"]);
+    for (option, why) in [("--witness yes", "for every node"), ("--replica-set main", "put it before --")] {
+        assert_has(&tool(&format!("up --detach --dir {dir} --port {port} -- {option}")).unwrap_err(), &[why]);
+    }
     let url = format!("redis://127.0.0.1:{}/0", port + 3);
     assert_has(
         &up(" --replica-set").unwrap(),

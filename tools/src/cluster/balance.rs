@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_cluster::slot_plan::{self, Move};
+use holdfast_ids::Cause;
 use holdfast_server::health::placement::master_for;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
@@ -121,6 +122,14 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
     // What follows waits for its disk, and for the metadata group.
     new.set_answer_timeout(JOIN_TIMEOUT)?;
     let mut known = connect(cluster)?;
+    ensure!(
+        known
+            .fields(&["CLUSTER", "INFO"])?
+            .get("cluster_down_reason")
+            .is_none_or(|it| it != Cause::Minority.name()),
+        "{} hears no majority of the voters, and no node can join without one. Nothing was changed. `holdfast status` says how to go on",
+        known.address
+    );
     let is_replica_set = known.replica_set()?.is_some();
     let is_witness = new.cluster_nodes()?.iter().any(|node| node.has("myself") && node.has("witness"));
     ensure!(

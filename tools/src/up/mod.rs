@@ -55,7 +55,7 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     );
     fs::create_dir_all(&arguments.dir)
         .with_context(|| format!("cannot create {}", arguments.dir.display()))?;
-    let mut config = config_for(arguments)?;
+    let (mut config, options) = (config_for(arguments)?, options(arguments)?);
     let last =
         u32::from(config.first_port) + u32::from(config.masters) * (1 + u32::from(config.replicas)) + 10_000;
     ensure!(
@@ -99,7 +99,6 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
         config.save(&arguments.dir)?;
     }
     handle_interrupt()?;
-    let options = options(arguments)?;
     let configuration = secret(&arguments.dir)? + &options;
     set_login(&arguments.login, password(&configuration));
     let progress = Progress::new();

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use holdfast_server::platform::replace_file;
 use holdfast_server::resp::quoting;
 use holdfast_storage::platform::random;
@@ -52,6 +52,14 @@ pub(super) fn options(arguments: &UpArguments) -> Result<String> {
     let mut text = "# The nodes' options at the last holdfast up.".to_owned();
     for word in &arguments.options {
         match word.strip_prefix("--") {
+            // The nodes would start with it, so it would be kept, and they could never be formed.
+            Some(name) if name.eq_ignore_ascii_case("witness") => bail!(
+                "options after -- are for every node, and witnesses alone hold no data. To try a witness, start one with \
+                 holdfast server, and run holdfast cluster add"
+            ),
+            Some(name) if name.eq_ignore_ascii_case("replica-set") => {
+                bail!("--replica-set is an option of holdfast up itself: put it before --")
+            }
             Some(name) => text += &format!("\n{name}"),
             None => text += &format!(" {}", quoting::quoted(word.as_bytes())),
         }
