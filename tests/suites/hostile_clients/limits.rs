@@ -64,9 +64,11 @@ fn memory_of_queued_commands_is_counted_and_limited() {
         assert!(refused.contains("client-query-buffer-limit (1048576 bytes)"), "{refused}");
         assert!(client.call(&["EXEC"]).is_error_code("EXECABORT"));
         assert_eq!(client.call(&["EXISTS", "k"]).integer(), 0);
-        let keys: Vec<String> = (0..12).map(|number| format!("{value}{number}")).collect();
-        let watch: Vec<&str> = ["WATCH"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-        let refused = client.call(&watch).to_string();
+        // One key a request: a single request above the limit may close the connection before it is parsed.
+        let refused = (0..12)
+            .map(|number| client.call(&["WATCH", &format!("{value}{number}")]))
+            .find(|reply| matches!(reply, Reply::Error(_)));
+        let refused = refused.expect("watched keys are bounded").to_string();
         assert!(refused.contains("client-query-buffer-limit (1048576 bytes)"), "{refused}");
     }
 }
