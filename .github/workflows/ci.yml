@@ -37,7 +37,7 @@ jobs:
         uses: actions/cache@v4
         with:
           path: target/clients
-          key: clients-${{ hashFiles('tests/src/foreign_clients.rs', 'tests/suites/applications.rs') }}
+          key: clients-${{ hashFiles('tests/harness/src/foreign_clients.rs', 'tests/system/applications/mod.rs') }}
       # Tests make loop devices, network namespaces and containers with systemd. Only root may do that.
       - name: .ci/run
         run: sudo env "HOME=$HOME" "PATH=$PATH" .ci/run

@@ -7,24 +7,26 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use arc_swap::{ArcSwap, Cache};
-use holdfast_cluster::asks::{Ask, Failover};
-use holdfast_cluster::change::{Change, Outcome, Refusal};
-use holdfast_cluster::events::Event;
+use holdfast_cluster::gossip::view::{Routes, View};
 use holdfast_cluster::interface::Settings;
-use holdfast_cluster::join::Target;
-use holdfast_cluster::shard_register::Pending;
-use holdfast_cluster::slot_orders::{SlotOrders, SlotRequest};
-use holdfast_cluster::stored_users::UsersChange;
-use holdfast_cluster::view::{Routes, View};
+use holdfast_cluster::interface::events::Event;
+use holdfast_cluster::interface::requests::{Ask, Failover};
+use holdfast_cluster::membership::join::Target;
+use holdfast_cluster::registry::change::{Change, Outcome, Refusal};
+use holdfast_cluster::registry::shard_config::Pending;
+use holdfast_cluster::registry::stored_users::UsersChange;
+use holdfast_cluster::slots::migration_queue::{SlotOrders, SlotRequest};
 use holdfast_ids::{NodeId, SlotId, SlotRange};
+use holdfast_net::links::address_book::AddressBook;
+use holdfast_net::links::connect::BusConnection;
+use holdfast_net::links::connection_list::Link;
+use holdfast_net::links::{SharedIdentity, dial_server};
+use holdfast_net::platform;
+use holdfast_net::wire::frame::FrameKind;
+use holdfast_net::wire::published::Published;
 use holdfast_storage::repair::sources::ByteSource;
 use tokio::sync::watch;
 
-use crate::links::address_book::AddressBook;
-use crate::links::connect::BusConnection;
-use crate::links::connection_list::Link;
-use crate::links::{SharedIdentity, dial_server};
-use crate::platform;
 use crate::pubsub::PubSub;
 use crate::repair::source::LogByteSource;
 use crate::requests::{Announced, Request, Requests};
@@ -32,8 +34,6 @@ use crate::status::Status;
 use crate::status::moves::{MoveName, MoveRequest, SlotMove};
 use crate::status::replication::{CatchUps, MasterLink, ReplicaInfo, SyncState};
 use crate::stream::replicas::Replicas;
-use crate::wire::frame::FrameKind;
-use crate::wire::published::Published;
 
 /// CLUSTER FAILOVER answers after this time at the latest.
 const FAILOVER_PATIENCE_MS: u64 = 10_000;
@@ -299,7 +299,7 @@ impl Handle {
     }
 
     /// Has one slot moved. Returns when it has, or when its master has committed the order:
-    /// [`holdfast_cluster::slot_orders`] says which.
+    /// [`holdfast_cluster::slots::migration_queue`] says which.
     pub async fn order_slot(&self, request: SlotRequest) -> Result<(), String> {
         self.send_request(Request::OrderSlot(request)).await.map(drop)
     }

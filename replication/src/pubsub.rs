@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_ids::NodeId;
+use holdfast_net::links::SharedIdentity;
+use holdfast_net::links::address_book::AddressBook;
+use holdfast_net::links::connect::{BusConnection, adopt, connect};
+use holdfast_net::platform;
+use holdfast_net::wire::body;
+use holdfast_net::wire::frame::FrameKind;
+use holdfast_net::wire::published::Published;
 use tokio::sync::mpsc;
 
-use crate::links::SharedIdentity;
-use crate::links::address_book::AddressBook;
-use crate::links::connect::{BusConnection, adopt, connect};
-use crate::platform;
 use crate::status::Status;
-use crate::wire::body;
-use crate::wire::frame::FrameKind;
-use crate::wire::published::Published;
 
 /// Messages in the queue of published messages take at most this much memory, unless a single one is larger.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
@@ -226,10 +226,11 @@ async fn end_of(connection: &mut Option<BusConnection>) {
 mod tests {
     use std::net::SocketAddr;
 
+    use holdfast_net::links::address_book::NodeAddresses;
+    use holdfast_net::platform::TcpListener;
+    use holdfast_net::wire::hello::{self, Identity};
+
     use super::*;
-    use crate::links::address_book::NodeAddresses;
-    use crate::platform::TcpListener;
-    use crate::wire::hello::{self, Identity};
 
     /// Another node, which does with its connections what a test wants.
     struct Other {

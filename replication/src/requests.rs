@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_cluster::asks::{self, Ask, AskError, ProposalError, Ticket};
-use holdfast_cluster::change::{NodeAddress, Outcome};
 use holdfast_cluster::interface::Settings;
-use holdfast_cluster::slot_orders::SlotRequest;
+use holdfast_cluster::interface::requests::{self, Ask, AskError, ProposalError, Ticket};
+use holdfast_cluster::registry::change::{NodeAddress, Outcome};
+use holdfast_cluster::slots::migration_queue::SlotRequest;
 use holdfast_ids::SlotId;
 use tokio::sync::{mpsc, oneshot};
 
@@ -165,7 +165,7 @@ impl Askers {
     }
 
     /// Gives one its answer.
-    pub fn answer(&mut self, ticket: Ticket, answer: asks::Answer) {
+    pub fn answer(&mut self, ticket: Ticket, answer: requests::Answer) {
         if let Some(asker) = self.waiting.remove(&ticket) {
             // It may have given up waiting.
             asker.send(answer.map_err(RequestFailure::from)).ok();

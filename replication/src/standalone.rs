@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_ids::{CommitLimit, Epoch};
+use holdfast_net::platform;
 use holdfast_storage::log::AppendError;
 use holdfast_storage::store::Store;
 use parking_lot::Mutex;
 
-use crate::platform;
 use crate::stream::member::ShardMember;
 use crate::stream::role::{ROLE_AGAIN_MS, RoleError, begin_to_lead};
 

@@ -40,6 +40,7 @@ fn build() -> Result<()> {
     files.sort();
     // As a whole, because the linker may come to this library before it comes to mlua, which needs it.
     cc::Build::new()
+        .opt_level(env::var("OPT_LEVEL")?.parse().unwrap_or(2).max(2))
         .warnings(false)
         .flags(FLAGS)
         .files(files)

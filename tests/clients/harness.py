@@ -13,7 +13,7 @@ LEDGER = os.open(os.environ["LEDGER"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
 
 def note(event, number):
-    """Notes an event of a numbered job. The test judges them: see suites/applications/ledger.rs."""
+    """Notes an event of a numbered job. The test judges them: see system/applications/ledger.rs."""
     os.write(LEDGER, f"{event} {number}\n".encode())
 
 

@@ -11,7 +11,7 @@ Sidekiq.configure_server do |config|
   config.options[:poll_interval_average] = 1
 end
 
-# Notes an event of a numbered job. The test judges them: see suites/applications/ledger.rs.
+# Notes an event of a numbered job. The test judges them: see system/applications/ledger.rs.
 LEDGER = File.open(ENV.fetch("LEDGER"), "a")
 def note(event, number) = LEDGER.syswrite("#{event} #{number}\n")
 

@@ -8,10 +8,10 @@ use std::str::FromStr;
 use clap::ValueEnum;
 use holdfast_archive::names::StretchId;
 use holdfast_ids::{DatabaseId, Lsn};
-use holdfast_server::users::lines::STORED_KEY;
+use holdfast_server::acl::lines::STORED_KEY;
 use holdfast_storage::is_note;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
-use holdfast_storage::writers::Writer;
+use holdfast_storage::slots::writers::Writer;
 
 use crate::archives::short;
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
-use holdfast_server::time::utc;
+use holdfast_server::platform::time::utc;
 
 use crate::archives::{DEFAULT_NODE, Position};
 use crate::login::Login;
@@ -14,7 +14,7 @@ use crate::nodes::NodeClient;
 use crate::print::print_line;
 
 /// For so long a master may have an error, or not lead. It retries every few seconds.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Arguments of `holdfast archive`.
 #[derive(Args)]
@@ -75,7 +75,7 @@ fn wait(master: &mut NodeClient) -> Result<()> {
         if is_repairing && leads && now.text("error").is_empty() {
             was_well = Instant::now();
         }
-        if was_well.elapsed() > PATIENCE {
+        if was_well.elapsed() > TIMEOUT {
             ensure!(leads, "{address} does not lead its shard any more: run this again");
             anyhow::bail!("{address}: {}: {}", now.text("state"), now.text("trouble"));
         }

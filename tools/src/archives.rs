@@ -14,8 +14,8 @@ use holdfast_archive::names::StretchId;
 use holdfast_archive::objects::Objects;
 use holdfast_archive::stretch::Stretch;
 use holdfast_ids::{ClusterId, ShardId};
-use holdfast_server::resp::quoting;
-use holdfast_server::time::utc;
+use holdfast_protocol::resp::quoting;
+use holdfast_server::platform::time::utc;
 
 use crate::login::Login;
 use crate::nodes::{NodeClient, masters, parse_address, writable_node};

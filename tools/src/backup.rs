@@ -2,7 +2,8 @@
 //! So a folder is one of this machine, and the nodes need no access to the storage. When all have sent their
 //! images, a mark gives the moment; the log up to it follows.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use holdfast_archive::contents::{self, Mark, ShardBytes};
 use holdfast_archive::names::{self, Object};
 use holdfast_archive::objects::Objects;
 use holdfast_ids::{ClusterId, Lsn};
-use holdfast_server::time::utc;
+use holdfast_server::platform::time::utc;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::archives::{DEFAULT_NODE, KeyOption, Position};
@@ -22,7 +23,7 @@ use crate::nodes::NodeClient;
 use crate::print::{counted, human_bytes, print_line};
 
 /// A master may need this long for an answer, and for the log up to the mark.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Arguments of `holdfast backup`.
 #[derive(Args)]
@@ -143,7 +144,7 @@ impl Backup {
     /// Stores one master's objects until they reach the mark, or another master has failed. Returns its
     /// shard, and the number of its stretch.
     fn receive(&self, master: &mut NodeClient) -> Result<Option<(ShardBytes, u64)>> {
-        master.set_answer_timeout(PATIENCE)?;
+        master.set_answer_timeout(TIMEOUT)?;
         let (mut shard, mut end) = (None, Lsn::ZERO);
         while !self.has_failed.load(SeqCst) {
             if let Some((mark, marked)) = self.mark.get() {
@@ -155,7 +156,7 @@ impl Backup {
                 if end.0 >= place.1 {
                     break;
                 }
-                ensure!(marked.elapsed() < PATIENCE, "{} does not commit its newest writes", master.address);
+                ensure!(marked.elapsed() < TIMEOUT, "{} does not commit its newest writes", master.address);
             }
             let Some((name, bytes)) = master.call::<Option<(String, Vec<u8>)>>(&["HF.ARCHIVE", "BACKUP"])?
             else {

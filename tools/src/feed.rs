@@ -22,11 +22,10 @@ use holdfast_archive::catalog::Catalog;
 use holdfast_archive::records::Records;
 use holdfast_archive::stretch::{Piece, Stretch};
 use holdfast_ids::{Lsn, ShardId};
-use holdfast_server::platform::replace_file;
-use holdfast_server::time;
+use holdfast_server::platform::{replace_file, time};
 use holdfast_storage::log::MORE_FOLLOWS;
 use holdfast_storage::platform::clock::wall_clock_ms;
-use holdfast_storage::writers::{ChangeReader, NOTE_LASTS_MS, WriterNumber};
+use holdfast_storage::slots::writers::{ChangeReader, NOTE_LASTS_MS, WriterNumber};
 use serde_json::json;
 
 use crate::archives::{ArchiveOptions, short};

@@ -6,39 +6,39 @@
 /// Keeps the files that the program makes from other users.
 mod permissions;
 /// As whom a command talks to nodes, and whether under TLS.
-pub mod login;
+mod login;
 /// Connections to nodes over their data ports.
 pub mod nodes;
 /// Text for terminals: tables, colours, values as redis-cli prints them.
-pub mod print;
+mod print;
 /// A progress bar for reading a log.
-pub mod progress;
+mod progress;
 /// Finds a cluster's archive, and has its masters bring it up to date.
-pub mod archives;
+mod archives;
 /// The words by which `wal diff` names an accident for `undo`.
-pub mod accident;
+mod accident;
 /// `holdfast wal`: the offline log tool.
-pub mod wal;
+mod wal;
 /// `holdfast up` and `holdfast down`: a local cluster.
-pub mod up;
+mod up;
 /// `holdfast status`: the state of a running cluster.
-pub mod status;
+mod status;
 /// `holdfast import`: copies keys into a cluster.
-pub mod import;
+mod import;
 /// `holdfast restore` and `holdfast undo`: bring back a past moment, or what an accident has removed.
-pub mod restore;
+mod restore;
 /// `holdfast mark`: names the present moment.
-pub mod mark;
+mod mark;
 /// `holdfast backup`: one backup of a running cluster.
-pub mod backup;
+mod backup;
 /// `holdfast archive`: has the masters check and mend their archive.
-pub mod archive_repair;
+mod archive_repair;
 /// `holdfast feed`: every change as a line of JSON.
-pub mod feed;
+mod feed;
 /// `holdfast cluster`: moves slots between masters, and recovers a cluster that has lost a majority for good.
-pub mod cluster;
+mod cluster;
 /// `holdfast salvage`: repairs a damaged log, or lets its node go on without the lost part.
-pub mod salvage;
+mod salvage;
 /// Manual pages and completions, for packages.
 mod manuals;
 
@@ -90,7 +90,7 @@ enum Verb {
     #[command(hide = true)]
     WriteManuals { folder: PathBuf },
     /// Run one node: server [CONFIG] [--OPTION VALUE …]
-    #[command(disable_help_flag = true, long_about = holdfast_server::start::HELP)]
+    #[command(disable_help_flag = true, long_about = holdfast_server::lifecycle::start::HELP)]
     Server {
         /// A configuration file, and directives as options.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -100,10 +100,10 @@ enum Verb {
 
 /// Entry point of the `holdfast` command.
 pub fn main() -> ExitCode {
-    let words = holdfast_server::secrets::command_line();
+    let words = holdfast_server::config::secrets::command_line();
     permissions::keep_new_files_private();
     if let [name, arguments @ ..] = &words[..]
-        && Path::new(name).ends_with(holdfast_server::secrets::SERVER_NAME)
+        && Path::new(name).ends_with(holdfast_server::config::secrets::SERVER_NAME)
     {
         return holdfast_server::main(arguments.to_vec());
     }

@@ -89,9 +89,10 @@ impl Login {
             Some(pem) => chain(&pem)?,
             None => rustls_native_certs::load_native_certs().certs,
         });
-        let builder = rustls::ClientConfig::builder_with_provider(Arc::new(holdfast_server::tls::provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots);
+        let builder =
+            rustls::ClientConfig::builder_with_provider(Arc::new(holdfast_server::net::tls::provider()))
+                .with_safe_default_protocol_versions()?
+                .with_root_certificates(roots);
         let config = match client_tls {
             Some(own) => builder.with_client_auth_cert(
                 chain(&own.client_cert)?,

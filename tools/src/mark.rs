@@ -13,7 +13,7 @@ use holdfast_archive::names::{is_mark_name, marks_folder};
 use holdfast_archive::objects::Objects;
 use holdfast_archive::plan::{Moment, plan};
 use holdfast_ids::{ClusterId, ShardId};
-use holdfast_server::time::utc;
+use holdfast_server::platform::time::utc;
 
 use crate::archives::{DEFAULT_NODE, KeyOption, Position, bring_up_to_date};
 use crate::login::Login;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_server::config::BUS_PORT_OFFSET;
+use holdfast_server::config::secrets;
 use holdfast_server::health::node_line::parse_fields;
 pub use holdfast_server::health::node_line::{NodeLine, address_text, parse_nodes};
-use holdfast_server::secrets;
 
 use crate::login::Login;
 

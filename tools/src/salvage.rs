@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
-use holdfast_cluster::change::NodeRecord;
+use holdfast_cluster::registry::change::NodeRecord;
 use holdfast_ids::SlotId;
-use holdfast_replication::metadata_group::offline::OfflineGroup;
-use holdfast_server::time::utc;
+use holdfast_raft::offline::OfflineGroup;
+use holdfast_server::platform::time::utc;
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::repair::at_start::{Extent, repair_log};
 use holdfast_storage::repair::member_log::MemberLog;

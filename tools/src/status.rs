@@ -260,8 +260,9 @@ fn row(node: &Node, wide: bool) -> Vec<(String, Colour)> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use holdfast_server::health::report::{Problem, Shard};
+
+    use super::*;
 
     fn node(number: usize) -> Node {
         let is_master = number < 3;

@@ -38,11 +38,11 @@
 //! | question | module |
 //! |---|---|
 //! | Who may win an election? | [`promotion`] |
-//! | May a master begin to lead after a start? | [`may_begin`]; after an older directory `cluster/older_directories.rs` |
+//! | May a master begin to lead after a start? | [`may_begin`]; after an older directory `machine/older_directories.rs` |
 //! | May this node serve now? | [`lease`] |
 //! | May this node rely on its users? When is a change of them answered? | [`users_lease`] |
-//! | Who is in sync? | [`steadiness`], [`in_sync`], [`in_sync_keeper`]; when it is proposed: `cluster/in_sync_set.rs` |
-//! | Who may leave, or be forgotten? | [`departure`], step by step in `cluster/departures.rs` |
+//! | Who is in sync? | [`steadiness`], [`in_sync`], [`in_sync_keeper`]; when it is proposed: `machine/in_sync_set.rs` |
+//! | Who may leave, or be forgotten? | [`departure`], step by step in `machine/departures.rs` |
 //! | Who may join? | [`join`] |
 //! | Is this process the node that it claims to be? | [`starts`] |
 //!
@@ -85,115 +85,53 @@
 //!
 //! # Not here
 //!
-//! The encoding of messages (`replication/src/wire`), Raft (`replication/src/metadata_group`), the log.
+//! The encoding of messages (`replication/net/src/wire`), Raft (`replication/raft/src/lib`), the log.
 extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-/// The node timeout and the lease time of the whole cluster.
-pub mod durations;
-/// What a process says about its start, and whether that start continues another one.
-pub mod start_claim;
 /// How far replicas are, and which of them should be in the in-sync set.
 pub mod in_sync;
-/// The cluster's users, as the registry holds them.
-pub mod stored_users;
-/// The changes that can be proposed to the metadata group, their outcomes and refusals.
-pub mod change;
-/// Which shard owns which slots.
-pub mod slot_table;
-/// A shard's epoch, master, replicas and in-sync set, changed by compare-and-set.
-pub mod shard_register;
 /// The metadata state machine: members, slots, registers and voters; `apply(Change) → Outcome`.
 pub mod registry;
-/// The difference between two versions of the registry, for nodes outside the metadata group.
-pub mod registry_delta;
-/// The outcome of a proposed move of slots to another shard.
-pub mod slot_move;
-/// Orders to give single slots away: which a master takes, when it answers, and what it moves together.
-pub mod slot_orders;
-/// Chooses the members of the metadata group: voters, one per zone, an odd number, spread; and standbys.
-pub mod voters;
-/// Disaster recovery: a new registry for the survivors when a majority of voters is gone for good.
-pub mod recover;
-/// The messages between nodes, as plain data.
-pub mod message;
-/// The data behind CLUSTER NODES/SLOTS/SHARDS/INFO, and the routing of a slot's commands.
-pub mod view;
-/// Random numbers from a seed.
-pub mod random;
-/// When each other member was last heard, and what it reported.
-pub mod node_table;
-/// PFAIL, reports and how long they count, FAIL by a majority of voters, and how these are cleared.
-pub mod failure_detector;
-/// Which nodes to ping now, and what to tell them about others.
+/// Messages between nodes, failure detection, and the view that clients get.
 pub mod gossip;
-/// Decides whether this node may serve now.
-pub mod lease;
-/// A master's part in keeping the in-sync set: the committed LSN, and which changes of the set it asks for.
-pub mod in_sync_keeper;
-/// Whether a replica lags, and whether it is steady enough to join the in-sync set.
-pub mod steadiness;
-/// Whether a master may begin to lead, or an election has to come first.
-pub mod may_begin;
-/// What the cluster cannot spare of a node that is to leave.
-pub mod departure;
-/// Elections: which members may win, and which one is the freshest.
-pub mod promotion;
-/// Planned failover without loss.
-pub mod handover;
-/// `cluster-rebalance-masters`: spreads masters evenly over the machines again.
-pub mod rebalance;
-/// Which slots move so that each master has its share.
-pub mod slot_plan;
-/// `cluster-rebalance-slots`: masters with too many slots give some to those with few.
-pub mod slot_balance;
-/// `cluster-allow-replica-migration`: moves spare replicas to masters that have none.
-pub mod replica_migration;
-/// CLUSTER MEET: decides which node joins the other's cluster.
-pub mod join;
-/// Who is a node: tells it from copies of its directory.
-pub mod starts;
-/// What clients ask of the core, and why that can fail.
-pub mod asks;
-/// When a change of the users may be answered, and how long a node may rely on its own.
-pub mod users_lease;
-/// What the core tells its driver to do.
-pub mod orders;
-/// What has happened, for the log file.
-pub mod events;
+/// Who leads a shard: leases, elections and handovers.
+pub mod election;
+/// Nodes that join, restart and leave.
+pub mod membership;
 /// The inputs, outputs and settings of the core.
 pub mod interface;
-/// What the core has begun and not finished.
-mod under_way;
+/// Slot migration: plans, the queue, and outcomes.
+pub mod slots;
 /// `Cluster::step(now, Input) → Outputs`.
-pub mod cluster;
+pub mod machine;
 
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
-mod world;
-#[cfg(test)]
-mod scenes;
+mod scenarios;
 
-pub use asks::{Ask, AskError, Failover, ProposalError, Ticket};
-pub use change::{Change, Expected, NodeAddress, NodeRecord, Outcome, Refusal, SetMember};
-pub use cluster::Cluster;
-pub use durations::Durations;
-pub use events::Event;
-pub use in_sync::{Ack, SetChange, WriteAck};
-pub use in_sync_keeper::InSyncKeeper;
-pub use interface::{Destination, GroupPart, Input, Outputs, OwnRecord, Send, Settings};
-pub use join::Target;
-pub use message::{
+pub use gossip::message::{
     Body, Header, JoinRequest, LogReport, MeetRefusal, Message, MessageCounts, MessageKind, NodeReport,
     SyncedLog, Whereabouts,
 };
-pub use orders::{Done, Job, Order, Role, SlotContents, Work};
+pub use gossip::view::{
+    DownReason, Figures, Health, Liveness, NodeView, Owner, Routes, ShardRoute, ShardView, View,
+};
+pub use in_sync::keeper::InSyncKeeper;
+pub use in_sync::{Ack, SetChange, WriteAck};
+pub use interface::actions::{Done, Job, Order, Role, SlotContents, Work};
+pub use interface::events::Event;
+pub use interface::requests::{Ask, AskError, Failover, ProposalError, Ticket};
+pub use interface::{Destination, GroupPart, Input, Outputs, OwnRecord, Send, Settings};
+pub use machine::Cluster;
+pub use membership::join::Target;
+pub use membership::starts::{KnownStart, Verdict};
 pub use registry::Registry;
-pub use registry_delta::{RegistryDelta, RegistryHistory};
-pub use shard_register::{Pending, ShardRegister};
-pub use slot_table::SlotTable;
-pub use start_claim::StartClaim;
-pub use starts::{KnownStart, Verdict};
-pub use view::{DownReason, Figures, Health, Liveness, NodeView, Owner, Routes, ShardRoute, ShardView, View};
+pub use registry::change::{Change, Expected, NodeAddress, NodeRecord, Outcome, Refusal, SetMember};
+pub use registry::delta::{RegistryDelta, RegistryHistory};
+pub use registry::durations::Durations;
+pub use registry::shard_config::{Pending, ShardRegister};
+pub use registry::slot_table::SlotTable;
+pub use registry::start_claim::StartClaim;

@@ -8,14 +8,14 @@
 //! has run out.
 //!
 //! `cargo test -p holdfast-cluster --test slot_move_model -- --nocapture` prints the number of states. To
-//! search within other limits: `HOLDFAST_MODEL='writes=2 moves=2 crashes=2 …' cargo test --profile dist …
+//! search within other limits: `HOLDFAST_MODEL='writes=2 moves=2 crashes=2 …' cargo test --release …
 //! search_within_given_limits`; see [`search_within_given_limits`].
 
 use std::collections::HashSet;
 use std::rc::Rc;
 use std::time::Instant;
 
-use holdfast_cluster::slot_move::{MoveOutcome, move_outcome, voiding_change};
+use holdfast_cluster::slots::outcome::{MoveOutcome, move_outcome, voiding_change};
 use holdfast_cluster::{Change, Expected, NodeAddress, NodeRecord, Outcome, Registry, ShardRegister};
 use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotId, SlotRange, Zone};
 

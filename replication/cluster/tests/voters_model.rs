@@ -13,10 +13,10 @@ use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Instant;
 
-use holdfast_cluster::failure_detector::Detector;
-use holdfast_cluster::lease::VoterChange;
-use holdfast_cluster::node_table::NodeTable;
-use holdfast_cluster::voters::desired_voters;
+use holdfast_cluster::election::lease::VoterChange;
+use holdfast_cluster::gossip::failure_detector::Detector;
+use holdfast_cluster::gossip::node_table::NodeTable;
+use holdfast_cluster::registry::voters::desired_voters;
 use holdfast_cluster::{Change, Header, NodeAddress, NodeRecord, Outcome, Registry};
 use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, Zone};
 

@@ -5,20 +5,20 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use holdfast_cluster::Registry;
-use holdfast_cluster::asks::ProposalError;
-use holdfast_cluster::change::{NodeAddress, Refusal, directive};
+use holdfast_cluster::gossip::view::View;
 use holdfast_cluster::interface::Settings;
-use holdfast_cluster::stored_users::StoredUsers;
-use holdfast_cluster::view::View;
+use holdfast_cluster::interface::requests::ProposalError;
+use holdfast_cluster::registry::change::{NodeAddress, Refusal, directive};
+use holdfast_cluster::registry::stored_users::StoredUsers;
 use holdfast_ids::{NodeId, Zone};
+use holdfast_net::links::connect::BusConnection;
+use holdfast_net::platform;
+use holdfast_net::wire::certificates::Certificates;
+use holdfast_net::wire::secrets::Secrets;
 
-use crate::links::connect::BusConnection;
-use crate::platform;
 use crate::pubsub::Deliver;
 use crate::requests::Announced;
 use crate::stream::role::HoldWrites;
-use crate::wire::certificates::Certificates;
-use crate::wire::secrets::Secrets;
 
 /// How a node takes part in its cluster.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ pub struct ServerCallbacks {
 pub enum StartError {
     /// The metadata group's log or Raft failed.
     #[error(transparent)]
-    Group(#[from] crate::metadata_group::GroupError),
+    Group(#[from] holdfast_raft::GroupError),
     /// The metadata group's log is missing.
     #[error(
         "{path} is empty, but this node has been a member of a cluster; refusing to begin a cluster of its own with its data. Bring \
@@ -176,7 +176,7 @@ pub fn check_own_part(registry: &Registry, me: NodeId, address: &NodeAddress) ->
 
 #[cfg(test)]
 mod tests {
-    use holdfast_cluster::change::NodeRecord;
+    use holdfast_cluster::registry::change::NodeRecord;
     use holdfast_ids::{Incarnation, ShardId};
 
     use super::*;

@@ -2,7 +2,7 @@
 //! the node. Modules in layer order, lowest first.
 
 /// How a node takes part in its cluster, what its bus calls in its server, and why the bus does not start.
-pub mod config;
+pub(crate) mod config;
 /// FORMAT: what a voter remembers of the logs of masters that are alone in sync.
 mod remembered_logs;
 /// What serves the bus besides gossip and the metadata group: messages, commands and moving slots.
@@ -13,10 +13,10 @@ mod driver;
 use std::io;
 use std::sync::Arc;
 
+use holdfast_net::platform;
 use holdfast_storage::store::Store;
 
 use crate::handle::Handle;
-use crate::platform;
 pub use crate::stream::role::HoldWrites;
 pub use config::{BusConfig, ServerCallbacks, StartError};
 use driver::Driver;

@@ -11,10 +11,9 @@ use std::path::{Path, PathBuf};
 
 use holdfast_cluster::SyncedLog;
 use holdfast_ids::{Epoch, LogPoint, Lsn, NodeId};
+use holdfast_net::platform;
 use holdfast_storage::platform::files;
 use tokio::sync::watch;
-
-use crate::platform;
 
 const FILE: &str = "remembered-logs";
 /// A start of the metadata group's log removes files with such a name.

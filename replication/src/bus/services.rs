@@ -3,17 +3,17 @@
 
 use std::sync::Arc;
 
-use holdfast_cluster::change::Outcome;
-use holdfast_cluster::slot_orders::SlotRequest;
+use holdfast_cluster::registry::change::Outcome;
+use holdfast_cluster::slots::migration_queue::SlotRequest;
 use holdfast_ids::SlotId;
+use holdfast_net::links::connect::BusConnection;
+use holdfast_net::platform;
 
 use super::config::AcceptServer;
-use crate::links::connect::BusConnection;
-use crate::platform;
+use crate::migration::{self, MoveContext, MoveQueue, OrderKeeper, OwnerLine};
 use crate::pubsub::PubSub;
 use crate::requests::{Answer, RequestFailure};
 use crate::status::moves::MoveRequest;
-use crate::transfer::{self, MoveContext, MoveQueue, OrderKeeper, OwnerLine};
 
 /// These services of one node.
 pub struct Services {
@@ -55,7 +55,8 @@ impl Services {
 
     /// Receives slots from another master.
     pub fn receive_slots(&self, connection: BusConnection) {
-        self.thread.enter(|| platform::spawn(transfer::target::serve(self.move_context.clone(), connection)));
+        self.thread
+            .enter(|| platform::spawn(migration::target::serve(self.move_context.clone(), connection)));
     }
 
     /// Moves slots to another master. If this node is their master, it is the source; else their master is
@@ -64,7 +65,7 @@ impl Services {
         if request.slots.first().is_some_and(|range| self.is_master_of(range.first)) {
             self.answer_with(answer, self.moves.add(request));
         } else {
-            self.answer_with(answer, transfer::ask_owner(self.move_context.clone(), request));
+            self.answer_with(answer, migration::ask_owner(self.move_context.clone(), request));
         }
     }
 

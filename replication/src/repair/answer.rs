@@ -2,12 +2,12 @@
 //! none from beyond the point where the two logs part.
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
+use holdfast_net::wire::log_stream::Message;
 use holdfast_storage::log::{ReadError, record_length};
 use holdfast_storage::store::Store;
 
 use super::question::LogDescription;
 use crate::log_span::common_point;
-use crate::wire::log_stream::Message;
 
 /// Bytes of log in one answer, about.
 const ANSWER_BYTES: usize = 256 << 10;

@@ -8,6 +8,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use holdfast_ids::{Epoch, Lsn, NodeId};
+use holdfast_net::links::peer_error::PeerError;
+use holdfast_net::platform;
+use holdfast_net::wire::certificates::Certificates;
+use holdfast_net::wire::hello::Identity;
+use holdfast_net::wire::member_key::MemberKey;
+use holdfast_net::wire::secrets::{Membership, Secrets};
+use holdfast_net::wire::start_book::own_start;
+use holdfast_raft::offline::OfflineGroup;
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::repair::at_start::{Abandoned, Extent, RepairLogError, abandon_tail, repair_log};
 use holdfast_storage::repair::damage::SegmentDamage;
@@ -17,15 +25,7 @@ use holdfast_storage::store::{Damage, Restart, Store, StoreConfig, StoreError};
 use super::connection::{LogByteConnection, LogByteError};
 use super::question::LogDescription;
 use super::source::members_to_ask;
-use crate::links::peer_error::PeerError;
 use crate::log_span::LogSpan;
-use crate::metadata_group::offline::OfflineGroup;
-use crate::platform;
-use crate::wire::certificates::Certificates;
-use crate::wire::hello::Identity;
-use crate::wire::member_key::MemberKey;
-use crate::wire::secrets::{Membership, Secrets};
-use crate::wire::start_book::own_start;
 
 /// Pause between two rounds of questions, when no member had the bytes or none was there.
 const AGAIN_MS: u64 = 1000;

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::ops::Range;
 
 use holdfast_ids::{Epoch, Lsn, NodeId};
+use holdfast_net::links::connect::{BusConnection, connect};
+use holdfast_net::links::peer_error::{PeerError, next_body};
+use holdfast_net::wire::frame::FrameKind;
+use holdfast_net::wire::hello::Identity;
+use holdfast_net::wire::log_stream::Message;
 
 use super::question::LogDescription;
-use crate::links::connect::{BusConnection, connect};
-use crate::links::peer_error::{PeerError, next_body};
-use crate::wire::frame::FrameKind;
-use crate::wire::hello::Identity;
-use crate::wire::log_stream::Message;
 
 /// If a member does not answer within this time, the next one is asked.
 const ANSWER_MS: u64 = 10_000;
@@ -34,14 +34,7 @@ pub enum LogByteError {
     },
 }
 
-impl<E> From<E> for LogByteError
-where
-    PeerError: From<E>,
-{
-    fn from(error: E) -> Self {
-        Self::Peer(error.into())
-    }
-}
+holdfast_net::from_peer_errors!(LogByteError);
 
 /// A connection on which one member is asked for log bytes.
 pub struct LogByteConnection {

@@ -3,12 +3,12 @@
 //! it writes them to its log ([`holdfast_storage::repair`]). Modules in layer order, lowest first.
 
 /// What a node says of its damaged log when it asks for bytes.
-pub mod question;
+pub(crate) mod question;
 /// Answers other members.
-pub mod answer;
+pub(crate) mod answer;
 /// Asks one member.
-pub mod connection;
+pub(crate) mod connection;
 /// While the node runs: asks one member after the other.
-pub mod source;
+pub(crate) mod source;
 /// At a start: repairs the log before the data are opened.
 pub mod at_start;

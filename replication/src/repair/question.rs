@@ -2,10 +2,10 @@
 //! node knows of its own log.
 
 use holdfast_ids::{Epoch, LogPoint, Lsn, ShardId};
+use holdfast_net::wire::log_stream::Message;
 use holdfast_storage::store::Store;
 
 use crate::log_span::LogSpan;
-use crate::wire::log_stream::Message;
 
 /// What a node knows of its own damaged log.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -3,18 +3,18 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use holdfast_cluster::shard_register::ShardRegister;
+use holdfast_cluster::registry::shard_config::ShardRegister;
 use holdfast_ids::{Lsn, NodeId};
+use holdfast_net::links::SharedIdentity;
+use holdfast_net::links::address_book::AddressBook;
+use holdfast_net::links::peer_error::PeerError;
+use holdfast_net::platform;
 use holdfast_storage::repair::sources::ByteSource;
 use holdfast_storage::store::Store;
 use parking_lot::Mutex;
 
 use super::connection::LogByteConnection;
 use super::question::LogDescription;
-use crate::links::SharedIdentity;
-use crate::links::address_book::AddressBook;
-use crate::links::peer_error::PeerError;
-use crate::platform;
 
 /// The members to ask, in this order: the master, then the in-sync replicas, then the others.
 pub fn members_to_ask(register: &ShardRegister, me: NodeId) -> Vec<NodeId> {

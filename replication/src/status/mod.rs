@@ -12,15 +12,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use arc_swap::{ArcSwap, Cache};
-use holdfast_cluster::events::Event;
-use holdfast_cluster::slot_orders::SlotOrders;
-use holdfast_cluster::view::{Routes, View};
+use holdfast_cluster::gossip::view::{Routes, View};
+use holdfast_cluster::interface::events::Event;
+use holdfast_cluster::slots::migration_queue::SlotOrders;
 use holdfast_ids::NodeId;
+use holdfast_net::links::connection_list::Link;
+use holdfast_net::platform;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::links::connection_list::Link;
-use crate::platform;
 use moves::MoveList;
 use replication::{CatchUps, MasterLink, ReplicaInfo};
 
@@ -151,7 +151,7 @@ impl Status {
     }
 
     /// Until when this node may serve as master, in the time of
-    /// [`platform::now_ms`](crate::platform::now_ms).
+    /// [`platform::now_ms`](holdfast_net::platform::now_ms).
     pub fn lease_until_ms(&self) -> u64 {
         self.lease_until_ms.load(Ordering::Acquire)
     }

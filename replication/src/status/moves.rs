@@ -2,9 +2,8 @@
 //! GETSLOTMIGRATIONS).
 
 use holdfast_ids::{NodeId, SlotRange};
+use holdfast_net::platform;
 use parking_lot::Mutex;
-
-use crate::platform;
 
 /// How far a move of slots has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

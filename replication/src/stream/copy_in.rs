@@ -3,11 +3,10 @@
 //! moments, so the data are whole only when the log has reached the newest image.
 
 use holdfast_ids::{Epoch, Lsn, SLOT_COUNT, ShardId};
+use holdfast_net::wire::log_stream::CopyProgress;
 use holdfast_storage::checkpoint::receive::ImageReceiver;
 use holdfast_storage::log::{AppendError, EpochHistory};
 use holdfast_storage::store::{CopyError, Store, StoreError};
-
-use crate::wire::log_stream::CopyProgress;
 
 /// Bytes of images that may be not durable yet. If there are more, they are made durable before the next
 /// image is received.

@@ -5,15 +5,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use holdfast_cluster::message::LogReport;
+use holdfast_cluster::gossip::message::LogReport;
 use holdfast_ids::{Epoch, LogPoint, Lsn, ShardId};
+use holdfast_net::platform::LongMutex;
+use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_storage::log::LogHealth;
 use holdfast_storage::store::Store;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use crate::platform::LongMutex;
-use crate::platform::sabotage::{self, Switch};
 
 /// A message came from an epoch that is over.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

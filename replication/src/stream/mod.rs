@@ -11,7 +11,7 @@ pub mod sender;
 /// At the replica: receives a full copy.
 pub mod copy_in;
 /// At the replica: connects to the master and applies what it sends.
-pub mod follower;
+pub mod receiver;
 /// Makes this node master or replica, as the cluster core orders.
 pub mod role;
 /// All of these parts of a node, connected.

@@ -4,18 +4,18 @@
 
 use std::sync::Arc;
 
-use holdfast_cluster::orders::Role;
+use holdfast_cluster::interface::actions::Role;
 use holdfast_ids::{Epoch, LogPoint, Lsn, NodeId, ShardId};
+use holdfast_net::platform;
+use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_storage::log::{AppendError, FsyncPolicy};
 use holdfast_storage::store::{RebuildError, StoreError};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::follower::{FollowTarget, Follower, FollowerContext};
 use super::member::ShardMember;
+use super::receiver::{FollowTarget, Follower, FollowerContext};
 use super::replicas::{Replicas, ReplicationRole};
 use super::sender::Mastership;
-use crate::platform;
-use crate::platform::sabotage::{self, Switch};
 
 /// What the driver passes on of an order of the cluster core. [`holdfast_cluster::Order`] explains each.
 #[derive(Debug)]
@@ -350,7 +350,7 @@ impl RoleKeeper {
         self.run_blocking(move |member| {
             member.write_appended()?;
             // Data of another shard are thrown away only when the master has sent something in their place
-            // (follower.rs).
+            // (receiver/mod.rs).
             member.raise_fence(target.shard, target.epoch);
             Ok(())
         })

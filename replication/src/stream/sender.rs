@@ -10,6 +10,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use holdfast_ids::{Epoch, LogPoint, Lsn, NodeId, SLOT_COUNT, ShardId, SlotId};
+use holdfast_net::links::address_book::{AddressBook, NodeAddresses};
+use holdfast_net::links::connect::{BusConnection, BusReader, BusWriter, adopt};
+use holdfast_net::links::peer_error::{PeerError, next_body};
+use holdfast_net::platform;
+use holdfast_net::wire::body::BodyError;
+use holdfast_net::wire::log_stream::{CopyProgress, Message};
 use holdfast_storage::checkpoint::image_format::{ChunkHeader, Compression, ImageBuilder};
 use holdfast_storage::log::{Log, ReadError, whole_records};
 use parking_lot::Mutex;
@@ -18,15 +24,9 @@ use tokio::sync::{Notify, mpsc, watch};
 use super::member::ShardMember;
 use super::rejoin::{Rejoin, rejoin};
 use super::replicas::{ReplicaProgress, Replicas};
-use crate::links::address_book::{AddressBook, NodeAddresses};
-use crate::links::connect::{BusConnection, BusReader, BusWriter, adopt};
-use crate::links::peer_error::{PeerError, next_body};
 use crate::log_span::LogSpan;
-use crate::platform;
 use crate::repair::answer::answer;
 use crate::repair::source::LogByteSource;
-use crate::wire::body::BodyError;
-use crate::wire::log_stream::{CopyProgress, Message};
 
 /// Bytes of log in one message, about.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -68,14 +68,7 @@ enum SendError {
     Refused(String),
 }
 
-impl<E> From<E> for SendError
-where
-    PeerError: From<E>,
-{
-    fn from(error: E) -> Self {
-        Self::Peer(error.into())
-    }
-}
+holdfast_net::from_peer_errors!(SendError);
 
 /// Tells errors with different causes apart.
 type Cause = (Discriminant<SendError>, Option<Discriminant<PeerError>>);

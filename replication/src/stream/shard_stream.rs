@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
+use holdfast_net::links::SharedIdentity;
+use holdfast_net::links::address_book::AddressBook;
+use holdfast_net::platform;
 use holdfast_storage::store::Store;
 use tokio::sync::{mpsc, watch};
 
-use super::follower::FollowerContext;
 use super::member::ShardMember;
+use super::receiver::FollowerContext;
 use super::replicas::Replicas;
 use super::role::{HoldWrites, RoleDone, RoleKeeper, RoleOrder};
 use super::sender::{Mastership, Sender};
-use crate::links::SharedIdentity;
-use crate::links::address_book::AddressBook;
-use crate::platform;
 use crate::repair::source::LogByteSource;
 use crate::status::Status;
 

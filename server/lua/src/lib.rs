@@ -3,6 +3,31 @@
 //!
 //! The edited code looks for the entries below in Lua's registry. It works without them, too.
 
+/// Interrupts a thread in the middle of whatever it does.
+pub mod platform;
+/// The known Lua scripts, and those that run.
+pub mod scripts;
+/// FORMAT: libraries of functions, stored and dumped.
+pub mod library_format;
+/// Libraries of functions (FUNCTION LOAD).
+pub mod function_libraries;
+/// The texts of numbers.
+pub mod numbers;
+/// Ends scripts that run for too long.
+pub mod end_check;
+/// The errors that a script and its client get.
+pub mod errors;
+/// Ends scripts whose single steps take long.
+pub mod interrupt;
+/// Strings on Lua's stack.
+pub mod lua_stack;
+/// Coroutines, which can be interrupted.
+pub mod coroutines;
+/// Converts what a script returns to its reply.
+pub mod values;
+/// The Lua libraries cjson, cmsgpack, struct and bit.
+pub mod libraries;
+
 /// A function without arguments that raises an error when the script must end. Lua's library calls it in
 /// loops that can take long.
 pub const CHECK_END: &str = "holdfast.check_end";

@@ -11,8 +11,6 @@
 //!
 //! The modules are in layer order, lowest first.
 
-/// What a blocking command consists of.
-mod command;
 /// How one wait ends: the first of an element, the timeout, CLIENT UNBLOCK and a disconnect decides.
 mod wait;
 /// A client in the queues of its keys.
@@ -20,7 +18,6 @@ mod queued;
 /// Serves the queues of keys that have changed.
 mod serving;
 
-pub use command::{AwaitedValue, BlockingCommand, keys_to_check, seconds};
 pub use queued::BlockedRequest;
-pub use serving::{Served, commit_and_serve, serve};
+pub use serving::{commit_and_serve, serve};
 pub use wait::Answer;

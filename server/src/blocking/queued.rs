@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
+use holdfast_commands::blocking::{AwaitedValue, BlockingCommand};
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::command_table::{CommandId, RowNumber};
+use holdfast_protocol::resp::{Arguments, Protocol, ReplyWriter};
 use holdfast_storage::log::{AppendError, ReplyPoint};
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::slots::{LockedSlots, QueuedClient, QueuedClientRef, Serving};
@@ -11,17 +15,13 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::watch::Receiver;
 
-use super::command::{AwaitedValue, BlockingCommand};
 use super::wait::{Answer, BlockedClient};
-use crate::clients::{ClientInfo, Unblock};
-use crate::command_table::errors::{CommandError, CommandResult};
-use crate::command_table::{CommandId, RowNumber};
-use crate::cost::Cost;
+use crate::acl::Subject;
+use crate::client::clients::{ClientInfo, Unblock};
+use crate::client::session::{Login, QueuePosition, Session};
 use crate::node::Node;
 use crate::platform;
-use crate::resp::{Arguments, Protocol, ReplyWriter};
-use crate::session::{Login, QueuePosition, Session};
-use crate::users::Subject;
+use crate::stats::cost::Cost;
 
 /// The longest wait, ms: a hundred years.
 const WAIT_MS_MAX: u64 = 100 * 365 * 24 * 3600 * 1000;

@@ -6,7 +6,7 @@ use holdfast_storage::log::{AppendError, ReplyPoint};
 use holdfast_storage::slots::{DatabaseKey, LockedSlots, QueuedClientRef, Scratch, Serving};
 use smallvec::SmallVec;
 
-use crate::key_events::Recorder;
+use crate::client::key_events::Recorder;
 use crate::node::Node;
 
 /// The clients that were served, and what is left to do when the slots are unlocked. Nearly always there is

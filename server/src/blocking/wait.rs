@@ -9,7 +9,7 @@ use holdfast_storage::log::ReplyPoint;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::clients::Unblock;
+use crate::client::clients::Unblock;
 
 /// A reply, and how far the log must be before the client may see it.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -6,9 +6,10 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_protocol::resp::quoting;
+
 use super::directives::{has_credentials, is_secret};
 use crate::platform;
-use crate::resp::quoting;
 
 /// How deeply files may include other files.
 const INCLUDE_DEPTH_MAX: usize = 16;
@@ -314,7 +315,7 @@ fn include(line: &Line, depth: usize, found: &mut Found) {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     match platform::list_directory(directory) {
         Ok(names) => {
-            let fits = |file: &&String| crate::glob::matches(name.as_bytes(), file.as_bytes());
+            let fits = |file: &&String| holdfast_protocol::glob::matches(name.as_bytes(), file.as_bytes());
             for file in names.iter().filter(fits) {
                 read_file(&directory.join(file), line.origin.clone(), depth + 1, found);
             }

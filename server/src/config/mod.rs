@@ -3,25 +3,29 @@
 //! first.
 
 /// `notify-keyspace-events`.
-pub mod key_events;
+pub(crate) mod key_events;
 /// The kinds of values: checks a directive's text and puts it into one form.
 pub mod value_kind;
 /// The types of the configuration's fields.
-pub mod setting_types;
+pub(crate) mod setting_types;
 /// The typed configuration that the server reads.
-pub mod settings;
+pub(crate) mod settings;
 /// The directives of a replica set that make no sense together.
 mod replica_set;
 /// The table of all directives: what each may hold, and whether holdfast needs it.
 pub mod directives;
 /// Reads the lines of files, of the command line and of standard input, each with its place.
-pub mod file;
+pub(crate) mod file;
 /// The checked texts of all directives.
 pub mod values;
 /// Puts changed values back into the file, and keeps its comments and order.
 pub mod rewrite;
 /// The configuration at run time: CONFIG GET, SET and REWRITE.
-pub mod shared;
+pub(crate) mod shared;
+/// How many files the process may have open.
+pub(crate) mod file_limit;
+/// Passwords: where requests and options contain them, and how they are hidden.
+pub mod secrets;
 /// Writes docs/configuration.md from the table.
 #[cfg(test)]
 mod reference;

@@ -170,7 +170,7 @@ fn quoted_if_needed(value: &str) -> String {
     if !value.is_empty() && value.bytes().all(plain) {
         value.to_owned()
     } else {
-        crate::resp::quoting::quoted(value.as_bytes())
+        holdfast_protocol::resp::quoting::quoted(value.as_bytes())
     }
 }
 
@@ -359,7 +359,7 @@ mod tests {
         ] {
             let mut read = "normal 5 5 5 slave 5 5 5".to_owned();
             for line in kind.lines(value) {
-                let words = crate::resp::quoting::split(line.as_bytes()).unwrap();
+                let words = holdfast_protocol::resp::quoting::split(line.as_bytes()).unwrap();
                 let words: Vec<String> =
                     words.into_iter().map(|word| String::from_utf8(word).unwrap()).collect();
                 read = kind.normalize(&words, &read).unwrap();

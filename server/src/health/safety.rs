@@ -9,7 +9,7 @@ use super::report::{
     ANOTHER_NODE, CUT_OFF, HANGS, LACKS_WRITES, NOT_PROMOTED, Node, Problem, Shard, TOO_FEW_REPLICAS,
     human_bytes,
 };
-use crate::time::utc;
+use crate::platform::time::utc;
 
 /// Memory is a problem from this part of `maxmemory` on, where writes are refused when it is full. Percent.
 const MEMORY_PERCENT_MAX: u64 = 90;

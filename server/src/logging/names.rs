@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use foldhash::HashMap;
 use holdfast_cluster::Registry;
-use holdfast_cluster::view::View;
+use holdfast_cluster::gossip::view::View;
 use holdfast_ids::ShardId;
 
 /// How many digits an id has.

@@ -1,14 +1,14 @@
 //! Gives the cost of each command to the command log, the statistics of slots, and HOTKEYS.
 
 use holdfast_ids::SlotId;
+use holdfast_protocol::command_table::keys::key_indexes_with_spec;
+use holdfast_protocol::command_table::{CommandId, Flag};
 use smallvec::SmallVec;
 
 use super::Node;
-use crate::clients::ClientInfo;
-use crate::command_table::keys::key_indexes_with_spec;
-use crate::command_table::{CommandId, Flag};
-use crate::cost::Cost;
+use crate::client::clients::ClientInfo;
 use crate::platform;
+use crate::stats::cost::Cost;
 
 impl Node {
     pub(super) fn configure_costs(&self) {

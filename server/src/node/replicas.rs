@@ -1,11 +1,11 @@
 //! What a write needs of the other nodes: enough good replicas, and members that can read its records.
 
 use holdfast_ids::Lsn;
+use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_replication::ReplicaInfo;
 use holdfast_storage::log::LogHealth;
 
 use super::Node;
-use crate::command_table::errors::CommandError;
 use crate::config::{Config, WriteAck};
 
 /// What a replica must have done with a record before WAIT or WAITAOF counts it.

@@ -1,7 +1,10 @@
 //! Applies settings to the parts of the node that do not read the configuration at every use.
 
 use super::Node;
-use crate::{bus_settings, client_memory, file_limit, logging, platform};
+use crate::client::client_memory;
+use crate::cluster::bus_settings;
+use crate::config::file_limit;
+use crate::{logging, platform};
 
 impl Node {
     /// Applies changed settings (CONFIG SET) to the parts that do not read the configuration at every use.
@@ -72,12 +75,12 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use crate::test_node::TestNode;
+    use crate::node::testing::TestNode;
 
     #[test]
     fn the_secret_of_a_cluster_follows_requirepass_although_masterauth_has_the_old_password() {
         let test = TestNode::standalone();
-        let secrets = crate::bus_settings::bus_secrets(&test.node.config, &test.node.users);
+        let secrets = crate::cluster::bus_settings::bus_secrets(&test.node.config, &test.node.users);
         let password = secrets.join_password.expect("there is no cluster-secret");
         let mut client = test.client();
         assert_eq!(client.call("CONFIG SET masterauth one"), "OK");

@@ -3,11 +3,10 @@
 
 use std::future::Future;
 
+use holdfast_commands::context::CommandResult;
 use holdfast_ids::SlotId;
-
-use crate::command_table::CommandError;
-use crate::commands::context::CommandResult;
-use crate::resp::Answer;
+use holdfast_protocol::command_table::CommandError;
+use holdfast_protocol::resp::Answer;
 
 /// A command for the master of a slot.
 #[derive(Clone, Debug)]

@@ -6,27 +6,28 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use fastrand::Rng;
+use holdfast_commands::context::{CommandResult, DataContext};
+use holdfast_commands::indexes::range_from_head;
+use holdfast_commands::partitioned_set::Directory;
+use holdfast_commands::sampling::{distinct_indexes, sample_size};
+use holdfast_commands::sorted_sets::range::{Interval, RangeQuery, RangeVariant};
+use holdfast_commands::sorted_sets::{AddOptions, pairs};
+use holdfast_protocol::command_table::arguments::{cursor, integer};
+use holdfast_protocol::command_table::{CommandError, CommandId, Flag};
+use holdfast_protocol::resp::{Answer, Protocol, ReplyWriter};
 use holdfast_storage::number::parse_f64;
 
 use super::ask::{Masters, number, unexpected};
-use super::entrance::{Caller, Entrance};
+use super::coordinator::{Caller, Entrance};
 use super::joint_parts::READ_TOGETHER_MAX;
 use super::merge::{Entry, alternating};
 use super::place::{Place, score_to_bytes};
 use super::select::{ENTRIES_MAX, PartitionedSet, Span};
+use crate::admin::context::{Next, encoded};
 use crate::blocking::Answer as LaterAnswer;
-use crate::command_table::arguments::{cursor, integer};
-use crate::command_table::{CommandError, CommandId, Flag};
-use crate::commands::context::{CommandResult, DataContext, Next, encoded};
-use crate::commands::indexes::range_from_head;
-use crate::commands::sampling::{distinct_indexes, sample_size};
-use crate::commands::sorted_sets::range::{Interval, RangeQuery, RangeVariant};
-use crate::commands::sorted_sets::{AddOptions, pairs};
+use crate::client::session::Session;
+use crate::client::tracking::TrackingMode;
 use crate::node::Node;
-use crate::partitioned_set::Directory;
-use crate::resp::{Answer, Protocol, ReplyWriter};
-use crate::session::Session;
-use crate::tracking::TrackingMode;
 
 /// The longest argument of a command, bytes. Members and bounds may be sent to all parts, several at a time.
 const ARGUMENT_BYTES_MAX: usize = 64 << 10;
@@ -524,7 +525,7 @@ async fn scan<M: Masters>(
     let answer = set.masters.ask_one(set.ask(part as usize, &["ZSCAN"], &words, true)).await?;
     let Answer::Array(answers) = answer else { return Err(unexpected()) };
     let [Answer::Bulk(next), Answer::Array(page)] = &answers[..] else { return Err(unexpected()) };
-    let next = match crate::command_table::arguments::cursor(next)? {
+    let next = match holdfast_protocol::command_table::arguments::cursor(next)? {
         0 => (part + 1) % parts,
         next => next * parts + part,
     };

@@ -3,11 +3,12 @@
 //! between two marks are spread evenly. A wrong estimate costs a further round of questions, but never gives
 //! a wrong reply.
 
+use holdfast_commands::context::CommandResult;
+use holdfast_protocol::resp::Answer;
+
 use super::ask::{number, unexpected};
 use super::merge::Window;
 use super::scored::Scored;
-use crate::commands::context::CommandResult;
-use crate::resp::Answer;
 
 /// Reading begins this many standard deviations before the estimated place of the first wanted member.
 const DEVIATIONS: f64 = 2.5;

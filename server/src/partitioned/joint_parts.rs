@@ -5,15 +5,15 @@
 
 use std::ops::Range;
 
+use holdfast_commands::context::{CommandResult, TypedValues};
+use holdfast_protocol::command_table::arguments::{MUST_BE_POSITIVE, at_least, is};
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::resp::{Arguments, ReplyWriter};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::SortedSet;
 
 use super::place::Place;
 use super::scored::Scored;
-use crate::command_table::arguments::{MUST_BE_POSITIVE, at_least, is};
-use crate::command_table::errors::CommandError;
-use crate::commands::context::{CommandResult, TypedValues};
-use crate::resp::{Arguments, ReplyWriter};
 
 /// The most members that are read from several parts at once. The slots of all these parts are locked
 /// meanwhile.
@@ -220,12 +220,12 @@ fn merge<'s>(
 #[cfg(test)]
 mod tests {
     use fastrand::Rng;
+    use holdfast_commands::testing::CommandTester;
     use holdfast_ids::DatabaseId;
+    use holdfast_protocol::resp::{Answer, Protocol};
 
     use super::*;
-    use crate::commands::testing::CommandTester;
     use crate::partitioned::place::score_to_bytes;
-    use crate::resp::{Answer, Protocol};
 
     #[test]
     fn several_parts_are_read_as_one_sorted_set() {

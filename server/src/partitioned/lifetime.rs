@@ -7,22 +7,23 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use holdfast_cluster::view::Owner;
+use holdfast_cluster::gossip::view::Owner;
+use holdfast_commands::context::{CommandResult, DataContext};
+use holdfast_commands::partitioned_set::{Directory, SetId, for_each_name, new_opening};
 use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_protocol::command_table::CommandError;
+use holdfast_protocol::command_table::arguments::is;
+use holdfast_protocol::resp::Answer;
 use holdfast_storage::slots::{MoveState, Slot};
 use holdfast_storage::types::{StringRef, ValueRef};
 
 use super::ask::{Ask, Masters};
 use super::commands::check_length;
-use super::entrance::{Caller, Entrance};
-use crate::command_table::CommandError;
-use crate::command_table::arguments::is;
-use crate::commands::context::{CommandResult, DataContext, Next};
+use super::coordinator::{Caller, Entrance};
+use crate::admin::context::Next;
+use crate::client::session::Session;
 use crate::node::Node;
-use crate::partitioned_set::{Directory, SetId, for_each_name, new_opening};
 use crate::platform;
-use crate::resp::Answer;
-use crate::session::Session;
 
 /// Time between two searches for sets that have ended.
 const SEARCH_MS: u64 = 1000;
@@ -303,12 +304,12 @@ mod tests {
     use std::pin::pin;
     use std::task::Poll;
 
+    use holdfast_commands::partitioned_set::DIRECTORY_SCORE;
     use holdfast_storage::mutation::{Mutation, SmallList};
     use holdfast_storage::slots::Scratch;
 
     use super::*;
-    use crate::partitioned_set::DIRECTORY_SCORE;
-    use crate::test_node::{TestNode, block_on};
+    use crate::node::testing::{TestNode, block_on};
 
     /// A node with many keys in one slot, among them the names of partitioned sets. The first set has no name
     /// any more.

@@ -11,17 +11,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use holdfast_ids::NodeId;
+use holdfast_net::links::connect::BusConnection;
+use holdfast_net::wire::frame::{FrameError, FrameKind};
+use holdfast_net::wire::frame_io::{FrameReader, FrameWriter};
+use holdfast_protocol::resp::Answer;
 use holdfast_replication::Handle;
-use holdfast_replication::links::connect::BusConnection;
-use holdfast_replication::wire::frame::{FrameError, FrameKind};
-use holdfast_replication::wire::frame_io::{FrameReader, FrameWriter};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::node::Node;
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
-use crate::resp::Answer;
 
 /// A frame takes further requests until it is this long.
 const FRAME_BYTES: usize = 64 << 10;
@@ -283,11 +283,11 @@ async fn replaced(cluster: &Handle, node: NodeId) {
 mod tests {
     use std::pin::pin;
 
-    use holdfast_replication::wire::frame::{FRAME_VERSION, FrameKind};
+    use holdfast_net::wire::frame::{FRAME_VERSION, FrameKind};
     use tokio::io::AsyncWriteExt;
 
     use super::*;
-    use crate::test_node::block_on;
+    use crate::node::testing::block_on;
 
     /// A request whose answer is due.
     fn waiter(answers: oneshot::Sender<Result<Vec<Answer>, Lost>>) -> (usize, Waiter) {

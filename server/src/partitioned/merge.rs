@@ -1,10 +1,11 @@
 //! Merges the sorted answers of masters or of single parts. Nothing here waits or asks.
 
+use holdfast_commands::context::CommandResult;
+use holdfast_protocol::resp::Answer;
+
 use super::ask::{number, unexpected};
 use super::place::split_score;
 use super::scored::Scored;
-use crate::commands::context::CommandResult;
-use crate::resp::Answer;
 
 /// A member and its score.
 #[derive(Clone, PartialEq, Debug)]

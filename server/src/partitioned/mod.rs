@@ -31,7 +31,7 @@ mod select;
 /// Connections to other masters.
 mod links;
 /// Brings questions to the masters of their slots.
-mod entrance;
+mod coordinator;
 /// What each command asks, and the reply it makes.
 mod commands;
 /// HF.ZPARTITION, and the end of a set.
@@ -45,18 +45,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_ids::DatabaseId;
-use holdfast_replication::links::connect::BusConnection;
+use holdfast_net::links::connect::BusConnection;
+use holdfast_protocol::command_table::CommandId;
 use holdfast_storage::slots::LockedSlots;
 
-use self::entrance::Entrance;
 use self::part_server::PartServer;
+use crate::admin::context::Next;
 use crate::call::Call;
-use crate::command_table::CommandId;
-use crate::commands::context::{CommandResult, DataContext, Next};
+use crate::client::session::Session;
 use crate::node::Node;
 use crate::request::{PartitionedSets, RunScratch};
-use crate::session::Session;
+use coordinator::Entrance;
 
 /// Lets a worker serve partitioned sorted sets. One worker of a node also deletes the parts of those that
 /// have ended. Must be called in a task of the worker.

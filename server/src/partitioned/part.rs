@@ -3,7 +3,18 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_commands::context::{CommandResult, DataContext, TypedValues};
+use holdfast_commands::databases::Databases;
+use holdfast_commands::partitioned_set::{
+    DIRECTORY_SCORE, Directory, PART_COUNT, SetId, for_each_name, open_key_of,
+};
+use holdfast_commands::sorted_sets::remove::remove_ranks;
 use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_protocol::command_table::CommandId;
+use holdfast_protocol::command_table::arguments::{integer, is};
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::help;
+use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::mutation::{DeleteReason, Mutation, SmallList};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::SortedSet;
@@ -11,16 +22,7 @@ use holdfast_storage::types::SortedSet;
 use super::part_restore::{close, delete, fill, zparts};
 use super::place::{Place, score_to_bytes, split_score};
 use crate::call::Call;
-use crate::command_table::CommandId;
-use crate::command_table::arguments::{integer, is};
-use crate::command_table::errors::CommandError;
-use crate::commands::context::{CommandResult, DataContext, TypedValues};
-use crate::commands::help;
-use crate::commands::sorted_sets::remove::remove_ranks;
-use crate::databases::Databases;
-use crate::partitioned_set::{DIRECTORY_SCORE, Directory, PART_COUNT, SetId, for_each_name, open_key_of};
 use crate::platform::sabotage::{self, Switch};
-use crate::resp::ReplyWriter;
 
 /// The longest reply of a part, bytes. Only the reply to a read can be that long.
 pub const REPLY_BYTES_MAX: usize = 8 << 20;

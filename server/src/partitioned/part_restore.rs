@@ -5,19 +5,19 @@
 use std::collections::BTreeMap;
 
 use fastrand::Rng;
+use holdfast_commands::context::{CommandResult, DataContext};
+use holdfast_commands::databases::Databases;
+use holdfast_commands::partitioned_set::{Directory, SetId, for_each_name, new_opening, part_key_of};
+use holdfast_commands::sorted_sets::range::stored;
 use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_protocol::command_table::arguments::{MUST_BE_POSITIVE, at_least, cursor, integer, is};
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::mutation::{Bin, DeleteReason, Mutation, SmallList};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::{StringRef, ValueRef};
 
 use super::place::{score_to_bytes, split_score};
-use crate::command_table::arguments::{MUST_BE_POSITIVE, at_least, cursor, integer, is};
-use crate::command_table::errors::CommandError;
-use crate::commands::context::{CommandResult, DataContext};
-use crate::commands::sorted_sets::range::stored;
-use crate::databases::Databases;
-use crate::partitioned_set::{Directory, SetId, for_each_name, new_opening, part_key_of};
-use crate::resp::ReplyWriter;
 
 /// A page of LIST ends after the slot in which it has reached this length.
 const LISTED_AT_ONCE: usize = 500;

@@ -7,27 +7,28 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_ids::{DatabaseId, Lsn};
-use holdfast_replication::links::connect::{BusConnection, adopt};
-use holdfast_replication::wire::frame_io::{FrameReader, FrameWriter};
+use holdfast_net::links::connect::{BusConnection, adopt};
+use holdfast_net::wire::frame_io::{FrameReader, FrameWriter};
+use holdfast_protocol::command_table::{CommandError, CommandId};
+use holdfast_protocol::resp::{Answer, Protocol, ReplyWriter, RequestParser};
 use holdfast_storage::slots::LockedSlots;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc};
 
-use super::entrance::OwnParts;
+use super::coordinator::OwnParts;
 use super::links::{Answers, Lost, patience_ms};
 use super::part::{self, REPLY_BYTES_MAX};
+use crate::admin::context::Next;
 use crate::call::Call;
-use crate::clients::ClientInfo;
-use crate::command_table::{CommandError, CommandId};
-use crate::commands::context::{CommandResult, DataContext, Next};
+use crate::client::clients::ClientInfo;
+use crate::client::session::{Login, Session};
 use crate::node::Node;
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
-use crate::reply_gate::Output;
+use crate::request::reply_gate::Output;
 use crate::request::{Outcome, PartitionedSets, RunScratch};
-use crate::resp::{Answer, Protocol, ReplyWriter, RequestParser};
-use crate::session::{Login, Session};
 
 /// No more frames are read from a connection while the replies to this many wait.
 const FRAMES_WAITING: usize = 64;
@@ -263,11 +264,11 @@ impl OwnParts for Rc<PartServer> {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use holdfast_replication::wire::frame::FrameKind;
+    use holdfast_net::wire::frame::FrameKind;
+    use holdfast_protocol::resp::as_client::write_request;
 
     use super::*;
-    use crate::resp::as_client::write_request;
-    use crate::test_node::{TestNode, block_on};
+    use crate::node::testing::{TestNode, block_on};
 
     #[test]
     fn replies_to_nodes_are_whole_whatever_a_client_may_leave_unread() {

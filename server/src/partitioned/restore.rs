@@ -6,18 +6,19 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use holdfast_commands::context::{CommandResult, DataContext};
+use holdfast_commands::partitioned_set::{Directory, PART_COUNT};
 use holdfast_ids::DatabaseId;
+use holdfast_protocol::command_table::CommandError;
+use holdfast_protocol::command_table::arguments::{is, within};
 
 use super::ask::{Ask, Masters};
 use super::commands::check_length;
-use super::entrance::{Caller, Entrance};
+use super::coordinator::{Caller, Entrance};
 use super::lifetime::{check_name, check_support, close_parts, name_set, open_parts};
-use crate::command_table::CommandError;
-use crate::command_table::arguments::{is, within};
-use crate::commands::context::{CommandResult, DataContext, Next};
+use crate::admin::context::Next;
+use crate::client::session::Session;
 use crate::node::Node;
-use crate::partitioned_set::{Directory, PART_COUNT};
-use crate::session::Session;
 
 /// What a request does.
 #[derive(Debug)]

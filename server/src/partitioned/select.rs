@@ -12,16 +12,17 @@
 //! also counts its members before the place where reading begins. Each part shows its members in one answer,
 //! so no member is left out or shown twice.
 
+use holdfast_commands::context::CommandResult;
+use holdfast_commands::partitioned_set::Directory;
+use holdfast_protocol::command_table::CommandError;
+use holdfast_protocol::resp::Answer;
+
 use super::ask::{Ask, JointAsk, Masters, number, unexpected};
 use super::estimate::{Curve, last_beginning};
 use super::joint_parts::{READ_TOGETHER_MAX, mark_indexes, window_size};
 use super::merge::{Entry, Merged, Window, merge};
 use super::place::Place;
 use super::scored::Scored;
-use crate::command_table::CommandError;
-use crate::commands::context::CommandResult;
-use crate::partitioned_set::Directory;
-use crate::resp::Answer;
 
 /// The most members in one reply. They are merged in memory.
 pub const ENTRIES_MAX: u64 = 1 << 18;

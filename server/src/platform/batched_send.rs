@@ -100,7 +100,9 @@ mod tests {
     use super::*;
 
     fn batch_sender() -> Option<BatchSender> {
-        BatchSender::new().inspect_err(|error| crate::skip::skip_test(format!("io_uring: {error}"))).ok()
+        BatchSender::new()
+            .inspect_err(|error| holdfast_test_support::skip::skip_test(format!("io_uring: {error}")))
+            .ok()
     }
 
     #[test]

@@ -265,11 +265,12 @@ pub fn split(stream: ClientStream) -> (OwnedReadHalf, OwnedWriteHalf) {
 mod tests {
     use std::io::Write;
 
+    use holdfast_test_support::wait::wait_until;
     use rustls::server::ResolvesServerCertUsingSni;
 
     use super::*;
-    use crate::test_node::{block_on, wait_until};
-    use crate::tls::provider;
+    use crate::net::tls::provider;
+    use crate::node::testing::block_on;
 
     /// Enough for a session that never begins.
     fn tls_config() -> Arc<ServerConfig> {

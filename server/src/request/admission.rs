@@ -3,24 +3,25 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use holdfast_cluster::view::Routes;
+use holdfast_cluster::gossip::view::Routes;
 use holdfast_ids::SlotId;
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::command_table::{CommandId, Flag};
+use holdfast_protocol::resp::Protocol;
 use smallvec::SmallVec;
 
 use super::needs::check_queued;
 use super::outcome::Stop;
 use super::scratch::RunScratch;
 use crate::call::Call;
-use crate::command_table::errors::{CommandError, CommandResult};
-use crate::command_table::{CommandId, Flag};
-use crate::dispatch::{Handler, is_unflagged_write};
+use crate::call::dispatch::{Handler, is_unflagged_write};
+use crate::client::session::{Login, Session};
+use crate::cluster::route::{self, Request};
 use crate::node::Node;
-use crate::permission::{self, Place};
+use crate::node::permission::{self, Place};
+use crate::platform;
 use crate::platform::sabotage::{self, Switch};
-use crate::resp::Protocol;
-use crate::route::{self, Request};
-use crate::session::{Login, Session};
-use crate::{platform, scripting};
+use crate::scripting;
 
 /// How long a request that writes waits before it asks again whether a checkpoint has freed disk space.
 const CHECKPOINT_DELAY_MS: u64 = 20;
@@ -174,7 +175,7 @@ fn runs_any(session: &Session, call: &Call<'_>, is_such: impl Fn(&Call<'_>) -> b
 
 #[cfg(test)]
 mod tests {
-    use crate::test_node::TestNode;
+    use crate::node::testing::TestNode;
 
     #[test]
     fn a_replicas_transactions_have_no_script_that_says_that_it_writes() {

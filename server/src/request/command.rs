@@ -2,19 +2,23 @@
 
 use std::sync::Arc;
 
+use holdfast_commands::context::DataContext;
+use holdfast_protocol::command_table::Flag;
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+
+use super::import;
 use super::needs::Needs;
 use super::outcome::{Outcome, Stop};
+use super::reply_gate::Output;
 use super::scratch::{RunScratch, Turn};
 use super::under_locks::{Request, run_under_locks};
+use crate::admin::context::Next;
+use crate::admin::migrate;
+use crate::call::dispatch::Handler;
 use crate::call::{Call, Within};
-use crate::command_table::Flag;
-use crate::command_table::errors::{CommandError, CommandResult};
-use crate::commands::context::{DataContext, Next};
-use crate::dispatch::Handler;
+use crate::client::session::Session;
 use crate::node::Node;
-use crate::reply_gate::Output;
-use crate::session::Session;
-use crate::{fill, migrate, scripting};
+use crate::scripting;
 
 /// Runs a command that is not part of a transaction.
 pub(super) fn run_alone(
@@ -89,7 +93,7 @@ pub(super) fn run_call<'c>(
             }
             (Handler::Migrate, Within::Request, _) => migrate::command(node, session, context),
             (Handler::Fill, Within::Request, _) => {
-                fill::command(node, session, context).map(|()| Next::Reply)
+                import::command(node, session, context).map(|()| Next::Reply)
             }
             (Handler::Migrate | Handler::Fill, ..) => Err(CommandError::NotInTransaction),
             (_, Within::Request, Some(sets)) => sets.run(node, session, call.id, context),

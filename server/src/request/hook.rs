@@ -3,14 +3,15 @@
 
 use std::sync::Arc;
 
-use holdfast_replication::links::connect::BusConnection;
+use holdfast_commands::context::{CommandResult, DataContext};
+use holdfast_net::links::connect::BusConnection;
+use holdfast_protocol::command_table::CommandId;
 use holdfast_storage::slots::LockedSlots;
 
+use crate::admin::context::Next;
 use crate::call::Call;
-use crate::command_table::CommandId;
-use crate::commands::context::{CommandResult, DataContext, Next};
+use crate::client::session::Session;
 use crate::node::Node;
-use crate::session::Session;
 
 /// The partitioned sorted sets, as one worker has them.
 pub trait PartitionedSets {
@@ -20,7 +21,7 @@ pub trait PartitionedSets {
     /// # Errors
     /// [`Partitioned`] when the command does not know such sets.
     ///
-    /// [`Partitioned`]: crate::command_table::CommandError::Partitioned
+    /// [`Partitioned`]: holdfast_protocol::command_table::CommandError::Partitioned
     fn run(
         &self,
         node: &Arc<Node>,

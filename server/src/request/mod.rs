@@ -25,12 +25,18 @@ mod tally;
 mod routed;
 /// What a worker lends to one request after the other.
 mod scratch;
+/// Eviction of keys above `maxmemory`.
+pub(crate) mod eviction;
 /// Whether a request may run, and what it needs.
 mod needs;
 /// The first checks.
 mod admission;
+/// Sends replies in order, and holds each back until the log has what it shows.
+pub mod reply_gate;
 /// From the locks to the gated reply.
 mod under_locks;
+/// FORMAT: HF.FILL, by which an import fills this node.
+pub(crate) mod import;
 /// One command.
 mod command;
 /// MULTI, EXEC, WATCH.
@@ -46,16 +52,17 @@ pub use self::hook::PartitionedSets;
 use self::outcome::Stop;
 pub use self::outcome::{Delay, LaterReply, Outcome};
 pub use self::scratch::RunScratch;
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::command_table::{CommandId, CommandSpec, Flag, RowNumber};
+use holdfast_protocol::resp::{Arguments, Protocol, ReplyWriter};
+
 use self::scratch::Turn;
 use crate::call::Call;
-use crate::command_table::errors::CommandError;
-use crate::command_table::{CommandId, CommandSpec, Flag, RowNumber};
-use crate::dispatch::Handler;
+use crate::call::dispatch::Handler;
+use crate::client::session::{MonitorLines, ReplyMode, Session};
+use crate::client::tracking::Caching;
 use crate::node::Node;
-use crate::reply_gate::Output;
-use crate::resp::{Arguments, Protocol, ReplyWriter};
-use crate::session::{MonitorLines, ReplyMode, Session};
-use crate::tracking::Caching;
+use reply_gate::Output;
 
 /// Runs one request and appends its reply to `output`.
 pub fn run_request(

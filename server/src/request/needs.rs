@@ -2,23 +2,24 @@
 //! it is asked before any slot is locked, because eviction may have to lock any slot.
 
 use holdfast_ids::SlotId;
+use holdfast_lua::scripts::ScriptCommand;
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::command_table::{CommandId, Flag};
 use holdfast_storage::log::LogHealth;
 use smallvec::SmallVec;
 
+use super::eviction;
 use super::outcome::Stop;
 use super::routed::{Routed, check_route};
 use super::scratch::RunScratch;
+use crate::call::dispatch::Handler;
 use crate::call::{Call, check_writable};
-use crate::command_table::errors::{CommandError, CommandResult};
-use crate::command_table::{CommandId, Flag};
+use crate::client::session::Session;
+use crate::cluster::route::{self, OnOwnPort};
 use crate::config::Config;
-use crate::dispatch::Handler;
 use crate::node::Node;
 use crate::platform::sabotage::{self, Switch};
-use crate::route::OnOwnPort;
-use crate::scripts::ScriptCommand;
-use crate::session::Session;
-use crate::{eviction, route, scripting};
+use crate::scripting;
 
 /// Which data a request shows.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -3,11 +3,10 @@
 use std::future::Future;
 use std::pin::Pin;
 
+use holdfast_protocol::command_table::{CommandError, RowNumber};
 use holdfast_storage::log::ReplyPoint;
 
-use crate::blocking::Answer;
-use crate::blocking::BlockedRequest;
-use crate::command_table::{CommandError, RowNumber};
+use crate::blocking::{Answer, BlockedRequest};
 
 /// What the connection's task does after a request.
 pub enum Outcome {

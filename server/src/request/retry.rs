@@ -5,11 +5,12 @@
 //! Pauses ([`Stop::Wait`]) have ends of their own: the time that CLIENT PAUSE names, the end of a handover or
 //! of FAILOVER, the end of the checkpoint that frees disk space.
 
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+
 use super::outcome::{Delay, Stop};
-use crate::command_table::errors::{CommandError, CommandResult};
+use crate::client::session::Session;
 use crate::config::Config;
 use crate::platform;
-use crate::session::Session;
 
 /// Time between two tries.
 const TRY_AGAIN_MS: u64 = 2;
@@ -44,8 +45,8 @@ pub(super) fn delay(stop: Stop, session: &mut Session, config: &Config) -> Comma
 
 #[cfg(test)]
 mod tests {
+    use crate::node::testing::TestNode;
     use crate::request::Outcome;
-    use crate::test_node::TestNode;
 
     #[test]
     fn a_request_that_can_never_run_is_refused_in_the_end() {

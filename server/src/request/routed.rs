@@ -3,20 +3,20 @@
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Cache};
-use holdfast_cluster::view::Routes;
+use holdfast_cluster::gossip::view::Routes;
 use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::command_table::{CommandId, Flag};
 use holdfast_storage::log::KEY_BYTES_MAX;
 
 use super::outcome::Stop;
+use crate::admin::cluster::scan::FIRST_CURSOR;
 use crate::call::Call;
-use crate::command_table::errors::{CommandError, CommandResult};
-use crate::command_table::{CommandId, Flag};
-use crate::commands::cluster::scan::FIRST_CURSOR;
+use crate::client::session::Session;
+use crate::cluster::route::{self, OnOwnPort, Request};
 use crate::node::Node;
 use crate::platform::sabotage::{self, Switch};
-use crate::route::{self, OnOwnPort, Request};
 use crate::scripting;
-use crate::session::Session;
 
 /// The routes of the cluster, as a request sees them. They are loaded when its checks begin, and again under
 /// the locks of its slots ([`Routed::check_unmoved`]). To load them once for a connection's whole turn would
@@ -111,7 +111,7 @@ pub(super) fn check_route(
                 ids.clear();
                 return Ok(Routed::ANYWHERE);
             }
-            let mut request = Request::new(spec, session);
+            let mut request = Request::new(spec, session.readonly);
             // A script without flags is not known to write. On a replica its first write is refused.
             request.readonly_command &= !scripting::says_that_it_writes(node, call);
             route::may_serve(routes, slot, request, &node.config.snapshot())?;

@@ -5,23 +5,22 @@ use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Cache};
 use holdfast_ids::{Lsn, SlotId};
-use holdfast_replication::links::connect::BusConnection;
+use holdfast_net::links::connect::BusConnection;
+use holdfast_protocol::command_table::LastName;
+use holdfast_protocol::resp::Limits;
 use holdfast_storage::log::ELEMENT_BYTES_MAX;
-use holdfast_storage::prefetch_batch::PrefetchBatch;
 use holdfast_storage::slots::Scratch;
+use holdfast_storage::slots::prefetch_batch::PrefetchBatch;
 use tokio::sync::watch::Receiver;
 
 use super::hook::PartitionedSets;
 use super::routed::KnownRoutes;
 use super::tally::Tally;
-use crate::command_table::LastName;
+use crate::client::key_events::Recorder;
+use crate::client::session::Session;
 use crate::config::Config;
-use crate::key_events::Recorder;
-use crate::node::Node;
-use crate::permission;
+use crate::node::{Node, permission};
 use crate::platform;
-use crate::resp::Limits;
-use crate::session::Session;
 
 /// What a worker lends to one request after the other: memory, random numbers, the newest configuration and
 /// routes, and counters.

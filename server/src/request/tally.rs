@@ -3,14 +3,14 @@
 
 use std::sync::atomic::Ordering;
 
+use holdfast_protocol::command_table::{CommandId, CommandSpec, Flag, RowNumber};
 use holdfast_storage::slots::Lookups;
 
 use crate::call::Call;
-use crate::command_table::{CommandId, CommandSpec, Flag, RowNumber};
-use crate::cost::Cost;
+use crate::client::session::Session;
 use crate::node::Node;
-use crate::session::Session;
-use crate::stats::DurationBucket;
+use crate::stats::cost::Cost;
+use crate::stats::counters::DurationBucket;
 
 /// Calls of one command in a row. They are counted here first, and added to the node's statistics together.
 #[derive(Default)]

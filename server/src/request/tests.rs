@@ -3,19 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_cluster::change::Change;
+use holdfast_cluster::registry::change::Change;
 use holdfast_ids::{SlotId, SlotRange};
+use holdfast_protocol::command_table::CommandId;
+use holdfast_protocol::resp::Protocol;
 use holdfast_storage::slots::{MoveState, Scratch};
+use holdfast_test_support::reply::Reply;
+use holdfast_test_support::wait::wait_until;
 
 use super::Outcome;
 use super::tally::note_cost;
 use crate::call::Call;
-use crate::command_table::CommandId;
-use crate::commands::testing::Reply;
+use crate::client::session::QueuePosition;
+use crate::node::testing::{TestClient, TestNode, block_on};
 use crate::platform;
-use crate::resp::Protocol;
-use crate::session::QueuePosition;
-use crate::test_node::{TestClient, TestNode, block_on, wait_until};
 
 #[test]
 fn a_client_is_queued_only_when_the_lease_covers_that_there_was_nothing_to_take() {
@@ -451,4 +452,20 @@ fn a_script_that_would_take_very_long_to_compile_is_refused() {
     let made = "return\tselect(2,loadstring('return\\t'..('a\\tor\\t'):rep(800000)..'a'))";
     let refused = client.call(&format!("EVAL {made} 0"));
     assert!(refused.contains("more than a second to compile"), "{refused}");
+}
+
+#[test]
+fn in_a_cluster_the_patterns_of_sort_may_name_keys_of_the_same_slot() {
+    let cluster = TestNode::cluster();
+    let mut client = cluster.client();
+    client.call("RPUSH {l} 1 2");
+    client.call("MSET {l}w1 9 {l}w2 3 {l}n1 one {l}n2 two");
+    assert_eq!(client.call("SORT {l} BY {l}w* GET {l}n* GET #"), "[two 2 one 1]");
+    assert_eq!(client.call("SORT {l} BY nosort GET {l}n* STORE l"), "2");
+    for option in ["BY", "GET"] {
+        for pattern in ["w*", "{m}*", "*{l}", "{l*}", "{}{l}*", "?{l}*"] {
+            let reply = client.call(&format!("SORT {{l}} {option} {pattern}"));
+            assert!(reply.starts_with(&format!("ERR {option} option of SORT denied")), "{pattern}: {reply}");
+        }
+    }
 }

@@ -4,7 +4,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use holdfast_commands::context::{DataContext, whole};
+use holdfast_commands::hashes::{delete_some_expired_fields, has_expired_fields};
 use holdfast_ids::Lsn;
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::command_table::{CommandId, Flag};
+use holdfast_protocol::resp::{Arguments, ReplyWriter};
 use holdfast_storage::log::ReplyPoint;
 use holdfast_storage::slots::LockedSlots;
 use smallvec::SmallVec;
@@ -12,24 +17,20 @@ use smallvec::SmallVec;
 use super::command::run_call;
 use super::needs::{Needs, written_bytes};
 use super::outcome::{Outcome, Stop};
+use super::reply_gate::Output;
 use super::routed::check_route;
 use super::scratch::{RunScratch, Turn};
 use super::tally::{note_cost, show_to_monitors};
 use super::under_locks::{Request, run_under_locks};
+use crate::admin::cluster;
+use crate::admin::context::Next;
+use crate::call::group_limit::GroupLimit;
 use crate::call::{Call, Within};
-use crate::command_table::errors::{CommandError, CommandResult};
-use crate::command_table::{CommandId, Flag};
-use crate::commands::cluster;
-use crate::commands::context::{DataContext, Next, whole};
-use crate::commands::hashes::{delete_some_expired_fields, has_expired_fields};
+use crate::client::session::{QueuedCommand, Session, Transaction, Watching};
+use crate::client::tracking::Caching;
 use crate::config::Config;
-use crate::group_limit::GroupLimit;
 use crate::node::Node;
-use crate::permission::{self, Place};
-use crate::reply_gate::Output;
-use crate::resp::{Arguments, ReplyWriter};
-use crate::session::{QueuedCommand, Session, Transaction, Watching};
-use crate::tracking::Caching;
+use crate::node::permission::{self, Place};
 
 /// Runs MULTI, EXEC, DISCARD, WATCH or UNWATCH.
 #[inline(never)]

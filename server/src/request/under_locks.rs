@@ -4,27 +4,28 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use holdfast_commands::context::DataContext;
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_protocol::command_table::CommandId;
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::log::ReplyPoint;
 use holdfast_storage::slots::LockedSlots;
 
 use super::needs::{Needs, Reads};
 use super::outcome::{LaterReply, Outcome, Stop};
+use super::reply_gate::Output;
 use super::scratch::{RunScratch, Turn};
+use crate::admin::context::Next;
+use crate::admin::wait;
 use crate::blocking::{self, BlockedRequest};
 use crate::call::Call;
-use crate::command_table::CommandId;
-use crate::command_table::errors::{CommandError, CommandResult};
-use crate::commands::context::{DataContext, Next};
-use crate::commands::wait;
-use crate::dispatch::Handler;
-use crate::key_events::Recorder;
+use crate::call::dispatch::Handler;
+use crate::client::key_events::Recorder;
+use crate::client::session::Session;
 use crate::node::Node;
 use crate::platform::probe;
 use crate::platform::sabotage::{self, Switch};
-use crate::reply_gate::Output;
-use crate::resp::ReplyWriter;
-use crate::session::Session;
 
 /// A request that has passed the checks before any lock.
 #[derive(Clone, Copy)]

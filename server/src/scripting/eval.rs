@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use holdfast_commands::context::{CommandResult, DataContext};
+use holdfast_lua::function_libraries::ScriptFlags;
+use holdfast_lua::scripts::{KillTarget, Sha};
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::help;
+
 use super::limited_run::run_limited;
 use super::vm;
-use crate::command_table::errors::CommandError;
-use crate::commands::context::{CommandResult, DataContext};
-use crate::commands::help;
-use crate::function_libraries::ScriptFlags;
+use crate::client::session::Session;
 use crate::node::Node;
-use crate::scripts::{KillTarget, Sha};
-use crate::session::Session;
 
 /// SCRIPT LOAD, EXISTS, SHOW, FLUSH, KILL, DEBUG, HELP
 pub fn manage(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult {
@@ -96,7 +97,7 @@ type Operands<'a> = (&'a [&'a [u8]], &'a [&'a [u8]]);
 
 fn operands<'a>(arguments: &'a [&'a [u8]]) -> CommandResult<Operands<'a>> {
     let text = |text: &'static str| CommandError::Text(text.into());
-    let count = crate::command_table::arguments::integer(arguments[2])?;
+    let count = holdfast_protocol::command_table::arguments::integer(arguments[2])?;
     let count = usize::try_from(count).map_err(|_| text("ERR Number of keys can't be negative"))?;
     arguments[3..]
         .split_at_checked(count)

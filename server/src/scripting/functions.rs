@@ -3,8 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use holdfast_cluster::view::Owner;
+use holdfast_cluster::gossip::view::Owner;
+use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_lua::function_libraries::{FunctionInfo, Library, LibrarySet, library_name};
+use holdfast_lua::library_format::{decode_dump, encode_dump};
+use holdfast_lua::scripts::{CodeKind, KillTarget, Sha};
+use holdfast_protocol::command_table::arguments::{OptionReader, integer_or, is};
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::resp::{Arguments, ReplyWriter};
+use holdfast_protocol::{glob, help};
 use holdfast_storage::is_note;
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
 use holdfast_storage::slots::{LockedSlots, Scratch};
@@ -12,19 +20,10 @@ use holdfast_storage::types::ValueRef;
 
 use super::limited_run::run_limited;
 use super::vm;
-use crate::command_table::arguments::{OptionReader, integer_or, is};
-use crate::command_table::errors::CommandError;
-use crate::commands::context::{CommandResult, DataContext};
-use crate::commands::help;
-use crate::function_libraries::{FunctionInfo, Library, LibrarySet, library_name};
-use crate::glob;
-use crate::library_format::{decode_dump, encode_dump};
+use crate::acl::lines::STORED_KEY;
+use crate::client::session::Session;
 use crate::node::Node;
 use crate::platform;
-use crate::resp::{Arguments, ReplyWriter};
-use crate::scripts::{CodeKind, KillTarget, Sha};
-use crate::session::Session;
-use crate::users::lines::STORED_KEY;
 
 fn text(text: &'static str) -> CommandError {
     CommandError::Text(text.into())

@@ -3,16 +3,18 @@
 
 use std::sync::Arc;
 
-use super::errors::is_own_limit;
+use holdfast_commands::context::{CommandResult, DataContext};
+use holdfast_lua::errors::is_own_limit;
+use holdfast_lua::function_libraries::ScriptFlags;
+use holdfast_lua::scripts::{CodeKind, TimeLimit};
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::resp::Arguments;
+
 use super::redis_call::{Permissions, RedisCalls};
-use crate::command_table::errors::CommandError;
-use crate::commands::context::{CommandResult, DataContext};
+use crate::call::check_script;
+use crate::client::session::Session;
 use crate::config::Config;
-use crate::function_libraries::ScriptFlags;
 use crate::node::Node;
-use crate::resp::Arguments;
-use crate::scripts::{CodeKind, TimeLimit};
-use crate::session::Session;
 
 /// Runs a script or a function: checks its flags, limits its time, and restores what its commands have set
 /// for the client.
@@ -32,7 +34,7 @@ pub fn run_limited(
     let config = node.config.snapshot();
     let is_out_of_memory = node.is_over_memory(&config);
     if let Some(flags) = flags {
-        flags.check(node, context.data, &config, read_only, is_out_of_memory)?;
+        check_script(flags, node, context.data, &config, read_only, is_out_of_memory)?;
     }
     let read_only = read_only || flags.is_some_and(|flags| flags.no_writes);
     let kind = request.map_or(CodeKind::Script, CodeKind::function);

@@ -23,13 +23,13 @@ use std::ffi::c_int;
 use std::ops::Range;
 use std::ptr;
 
+use holdfast_lua::lua_stack::{push_string, string_at};
+use holdfast_lua::{interrupt, numbers, values};
 use mlua::ffi::{self, lua_State};
 use mlua::{Function, Lua, Table, Value};
 use smallvec::SmallVec;
 
-use super::lua_stack::{push_string, string_at};
 use super::redis_call::RedisCalls;
-use super::{interrupt, numbers, values};
 
 /// Most bytes in the arguments of one command.
 const ARGUMENT_BYTES_MAX: usize = 512 << 20;

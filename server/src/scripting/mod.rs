@@ -4,22 +4,6 @@
 //! clients wait. Whenever a limit of ours ends a script, its changes are rolled back. Modules in layer order,
 //! lowest first.
 
-/// The texts of numbers.
-mod numbers;
-/// Ends scripts that run for too long.
-mod end_check;
-/// The errors that a script and its client get.
-mod errors;
-/// Ends scripts whose single steps take long.
-mod interrupt;
-/// Strings on Lua's stack.
-mod lua_stack;
-/// Coroutines, which can be interrupted.
-mod coroutines;
-/// Converts what a script returns to its reply.
-mod values;
-/// The Lua libraries cjson, cmsgpack, struct and bit.
-mod lua_libraries;
 /// `redis.call`: the commands that a script runs.
 mod redis_call;
 /// What every script uses, on Lua's C interface.
@@ -37,14 +21,15 @@ pub mod functions;
 
 use std::sync::Arc;
 
+use holdfast_commands::context::{CommandResult, DataContext};
+use holdfast_lua::function_libraries::ScriptFlags;
+use holdfast_lua::scripts::{ScriptCommand, Sha};
+use holdfast_protocol::resp::Arguments;
+
 use crate::call::Call;
-use crate::commands::context::{CommandResult, DataContext};
-use crate::dispatch::Handler;
-use crate::function_libraries::ScriptFlags;
+use crate::call::dispatch::Handler;
+use crate::client::session::Session;
 use crate::node::Node;
-use crate::resp::Arguments;
-use crate::scripts::{ScriptCommand, Sha};
-use crate::session::Session;
 
 /// Runs a script or a function, or a subcommand of SCRIPT or FUNCTION.
 ///

@@ -6,10 +6,11 @@
 
 use std::ffi::{CStr, c_int};
 
+use holdfast_lua::values;
 use mlua::ffi::{self, lua_State};
 use mlua::{Lua, Table};
 
-use super::{lua_calls, values};
+use super::lua_calls;
 
 /// Adds `random` and `randomseed` to the table `host`.
 ///

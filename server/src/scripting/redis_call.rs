@@ -8,22 +8,22 @@
 
 use std::sync::Arc;
 
+use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_ids::SlotId;
+use holdfast_lua::scripts::RunningScript;
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::command_table::{CommandId, CommandSpec, Flag, RowNumber, resolve};
+use holdfast_protocol::resp::{Arguments, Protocol, ReplyWriter};
 use holdfast_storage::slots::{LockedSlots, NotHeld};
 
+use crate::call::dispatch::{Handler, is_unflagged_write};
+use crate::call::group_limit::GroupLimit;
 use crate::call::{Call, Within, check_writable_with_slots};
-use crate::command_table::errors::CommandError;
-use crate::command_table::{CommandId, CommandSpec, Flag, RowNumber, resolve};
-use crate::commands::context::{CommandResult, DataContext};
+use crate::client::session::Session;
+use crate::cluster::route::{self, Request};
 use crate::config::Config;
-use crate::dispatch::{Handler, is_unflagged_write};
-use crate::group_limit::GroupLimit;
 use crate::node::Node;
-use crate::permission::{self, Place};
-use crate::resp::{Arguments, Protocol, ReplyWriter};
-use crate::route::{self, Request};
-use crate::scripts::RunningScript;
-use crate::session::Session;
+use crate::node::permission::{self, Place};
 
 /// Most bytes of writing commands in one script. Its changes stay in memory until the script is done.
 const WRITTEN_BYTES_MAX: usize = 512 << 20;
@@ -281,7 +281,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         if self.data.holds(slot) {
             return Ok(());
         }
-        let request = Request::new(spec, self.session);
+        let request = Request::new(spec, self.session.readonly);
         let node = self.node;
         let check = || match &node.cluster {
             Some(cluster) => route::may_serve(&cluster.view().routes, slot, request, &node.config.snapshot()),

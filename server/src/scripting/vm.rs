@@ -8,23 +8,24 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
+use holdfast_commands::context::CommandResult;
+use holdfast_lua::end_check::{self, Refused};
+use holdfast_lua::errors::{
+    FUNCTION, SCRIPT, as_raised, check_caught, error_for_script, message, own_text, raised_text,
+};
+use holdfast_lua::function_libraries::{Library, ScriptFlags, is_valid_name, without_shebang};
+use holdfast_lua::libraries::{self, JsonSettings};
+use holdfast_lua::scripts::{LuaMemory, RunningScript, Scripts, Sha};
+use holdfast_lua::{coroutines, interrupt, numbers, values};
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::resp::Protocol;
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
 
-use super::end_check::{self, Refused};
-use super::errors::{
-    FUNCTION, SCRIPT, as_raised, check_caught, error_for_script, message, own_text, raised_text,
-};
 use super::lua_calls::{self, Ended, KeptFunction};
-use super::lua_libraries::JsonSettings;
+use super::random;
 use super::redis_call::RedisCalls;
-use super::{coroutines, interrupt, lua_libraries, numbers, random, values};
-use crate::command_table::errors::CommandError;
-use crate::commands::context::CommandResult;
-use crate::function_libraries::{Library, ScriptFlags, is_valid_name, without_shebang};
 use crate::node::Node;
-use crate::resp::Protocol;
-use crate::scripts::{LuaMemory, RunningScript, Scripts, Sha};
 
 /// Most memory that one worker's Lua state may use, in bytes.
 const MEMORY_BYTES_MAX: usize = 512 << 20;
@@ -442,7 +443,7 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>, version: &str) -> mlu
     host.raw_set("only_at_load", lua.create_function(only_at_load)?)?;
     let kilobytes = |lua: &Lua, (): ()| Ok(lua.used_memory() as f64 / 1024.0);
     host.raw_set("kilobytes", lua.create_function(kilobytes)?)?;
-    lua_libraries::add_to(lua, &host, json_settings)?;
+    libraries::add_to(lua, &host, json_settings)?;
     Ok(host)
 }
 

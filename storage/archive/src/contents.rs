@@ -1,4 +1,5 @@
-//! FORMAT: the contents of the objects. Images are chunks in the format of `image_format.rs`, back to back.
+//! FORMAT: the contents of the objects. Images are chunks in the format of `image_format/mod.rs`, back to
+//! back.
 //!
 //! ```text
 //! log                    an LZ4 frame around a segment file without a seal; `lz4 -d` makes a file for `holdfast wal`
@@ -347,7 +348,7 @@ mod tests {
             ("mark", encode("m", &mark)),
         ];
         let written = written.map(|(name, bytes)| (name.to_owned(), bytes));
-        crate::samples::check("archive-objects", &written);
+        holdfast_test_support::samples::check("archive-objects", &written);
         assert_eq!(Index::decode("i", &written[0].1).unwrap(), index);
         assert!(Index::decode("other", &written[0].1).is_err());
         for at in 0..written[0].1.len() {

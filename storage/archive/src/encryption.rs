@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn an_encrypted_object_has_the_bytes_of_the_sample() {
         let object = Keys::parse(OLD.as_bytes()).unwrap().encrypt("a/b", b"plain", [7; 32]);
-        crate::samples::check("archive-encrypted", &[("object".to_owned(), object)]);
+        holdfast_test_support::samples::check("archive-encrypted", &[("object".to_owned(), object)]);
     }
 
     #[test]

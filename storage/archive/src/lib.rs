@@ -7,7 +7,7 @@ mod error;
 /// What the archive needs of a storage.
 pub mod objects;
 /// FORMAT: encrypted objects, and the file with their keys.
-pub mod encryption;
+mod encryption;
 /// A folder or an S3 bucket as that storage.
 pub mod platform;
 /// FORMAT: the names of the objects.
@@ -19,11 +19,11 @@ pub mod setup;
 /// One unbroken stretch of a shard's log, with its indexes.
 pub mod stretch;
 /// Which stretches of a shard follow each other, and which have forked.
-pub mod timeline;
+mod timeline;
 /// Deletes what no moment needs any more.
 pub mod prune;
 /// Reads objects again, and finds which moments are whole.
-pub mod soundness;
+mod soundness;
 /// A master's check of its shard's archive.
 pub mod check;
 /// Uploads one shard, and mends what a check has found.
@@ -41,10 +41,5 @@ pub mod verify;
 
 #[cfg(test)]
 mod tests;
-
-/// Bytes that earlier versions wrote, for the tests of the formats.
-#[cfg(test)]
-#[path = "../../../tests/formats/samples.rs"]
-mod samples;
 
 pub use error::{ArchiveError, Result};

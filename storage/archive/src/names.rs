@@ -191,9 +191,9 @@ mod tests {
             Object::Complete,
             Object::Setup(SetupName { number: 12, at_ms: 7 }),
         ];
-        crate::samples::check(
+        holdfast_test_support::samples::check(
             "archive-names",
-            &crate::samples::of_each(&objects, |object| id.name(*object).into_bytes()),
+            &holdfast_test_support::samples::of_each(&objects, |object| id.name(*object).into_bytes()),
         );
         for object in objects {
             assert_eq!(parse(&id.name(object)), Some((id, object)));

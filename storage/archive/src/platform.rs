@@ -22,7 +22,7 @@ use crate::error::{ArchiveError, Result};
 use crate::objects::{Listed, Objects};
 
 /// How long the storage may take to answer. Each [`SLOWEST_BYTES_PER_S`] of an object add a second.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const SLOWEST_BYTES_PER_S: u64 = 256 << 10;
 
 /// Where an archive is.
@@ -161,7 +161,7 @@ pub fn open_as_stored(url: &str, creates: bool) -> Result<Arc<dyn Objects>> {
                 .with_allow_http(endpoint.is_none_or(|endpoint| endpoint.starts_with("http://")))
                 .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), "1day")
                 .with_config(AmazonS3ConfigKey::DisableBulkDelete, "true")
-                .with_retry(RetryConfig { max_retries: 3, retry_timeout: PATIENCE, ..RetryConfig::default() })
+                .with_retry(RetryConfig { max_retries: 3, retry_timeout: TIMEOUT, ..RetryConfig::default() })
                 .build();
             Box::new(PrefixStore::new(bucket.map_err(|error| failed("open", &error))?, path))
         }
@@ -196,7 +196,7 @@ impl Storage {
         bytes: u64,
         request: impl Future<Output = object_store::Result<T>>,
     ) -> Result<Option<T>> {
-        let patience = PATIENCE + Duration::from_secs(bytes / SLOWEST_BYTES_PER_S);
+        let patience = TIMEOUT + Duration::from_secs(bytes / SLOWEST_BYTES_PER_S);
         let runtime = self.runtime.as_ref().expect("it is taken only at the end");
         match runtime.block_on(async { tokio::time::timeout(patience, request).await }) {
             Ok(Ok(answer)) => Ok(Some(answer)),

@@ -10,8 +10,8 @@ use holdfast_storage::log::{RecordKind, RecordView};
 use holdfast_storage::mutation::{Mutation, decode_body};
 use holdfast_storage::platform::sabotage::{self, Switch};
 use holdfast_storage::slots::Slot;
+use holdfast_storage::slots::writers::WriterNumber;
 use holdfast_storage::types::ValueRef;
-use holdfast_storage::writers::WriterNumber;
 use holdfast_storage::{MOVING, MoveNote, is_note};
 
 use crate::catalog::Catalog;

@@ -102,6 +102,9 @@ mod tests {
     #[test]
     fn a_setup_has_the_bytes_of_the_sample() {
         let setup = Setup { users: "user a on\n".into(), config: vec!["hz 5".into()], databases: 16 };
-        crate::samples::check("archive-setup", &[("setup".to_owned(), contents::encode("s", &setup))]);
+        holdfast_test_support::samples::check(
+            "archive-setup",
+            &[("setup".to_owned(), contents::encode("s", &setup))],
+        );
     }
 }

@@ -6,15 +6,15 @@ extern crate alloc;
 extern crate std;
 
 /// The numbers that SELECT takes.
-pub mod database;
+mod database;
 /// Slots: CRC16 of the key or its hash tag.
-pub mod slot;
+mod slot;
 /// Positions in a shard's log (LSN, slot sequence, epoch) and how they are ordered.
-pub mod position;
+mod position;
 /// Ids of nodes, shards and clusters; zones, incarnations and boots.
-pub mod identity;
+mod identity;
 /// One name for each reason why something is not healthy.
-pub mod cause;
+mod cause;
 
 pub use cause::Cause;
 pub use database::{DATABASE_COUNT_MAX, DatabaseId};

@@ -522,10 +522,10 @@ mod tests {
     use std::fs;
 
     use holdfast_ids::{ShardId, SlotId};
+    use holdfast_test_support::samples;
 
     use super::*;
     use crate::checkpoint::image_format::{CHUNK_RAW_TARGET, Compression, ImageBuilder};
-    use crate::samples;
 
     fn stamp(slot: u16) -> ImageStamp {
         ImageStamp {

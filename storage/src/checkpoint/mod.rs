@@ -12,10 +12,12 @@ pub mod manifest;
 /// Loads images into the slots, on several threads.
 pub mod load;
 /// Moves the images that are still needed out of mostly dead files.
-pub mod rewrite;
+pub(crate) mod rewrite;
 /// Limits the processor time of a checkpoint, so that commands are not delayed.
-pub mod pace;
+pub(crate) mod pace;
 /// The checkpoint pass: makes images of all dirty slots, and finds out how much of the log they cover.
 pub mod pass;
 /// Receives images from another node and stores them in this node's image files.
 pub mod receive;
+/// Images of slots: made while the slot serves commands, and loaded into slots.
+pub(crate) mod slot_images;

@@ -16,13 +16,13 @@
 /// FORMAT: the segment files, with header, records and seal.
 pub mod format;
 /// How far the log is written, durable and committed, and who is notified when that changes.
-pub mod positions;
+pub(crate) mod positions;
 /// Errors, one type per operation.
-pub mod error;
+pub(crate) mod error;
 /// Disk space in reserve for when the disk is full.
 pub(crate) mod reserve;
 /// One segment file.
-pub mod segment;
+pub(crate) mod segment;
 /// Files that the next run does not need.
 pub(crate) mod leftovers;
 /// Reads the records of one segment from its file.
@@ -32,7 +32,7 @@ pub mod recovery;
 /// Reads a log offline, even while a node writes it.
 pub mod reader;
 /// Decides which part of the log must be kept.
-pub mod retention;
+pub(crate) mod retention;
 /// Wakes the log's thread.
 mod thread_waker;
 /// How often the log is synced, and the requests for it.
@@ -46,7 +46,7 @@ mod state;
 /// Whether the log accepts records.
 mod health;
 /// The mark in a segment's header that says what is durable, and when it is written.
-mod durable_mark;
+mod durable_watermark;
 /// Switches from a full segment to the next one.
 mod rotate;
 /// Appends and writes records.

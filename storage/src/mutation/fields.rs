@@ -8,7 +8,7 @@ use serde::de::{self, SeqAccess};
 use serde_bytes::Bytes;
 
 use super::msgpack::Encoder;
-use crate::small_list::SmallList;
+use super::small_list::SmallList;
 use crate::types::list::ListEnd;
 use crate::types::stream::{Counters, StreamId};
 

@@ -13,13 +13,15 @@ pub mod probe;
 /// Begins to write to the disk before a sync.
 mod write_out;
 /// The allocator.
-pub mod allocator;
+pub(crate) mod allocator;
 /// Wall clock and monotonic clock.
 pub mod clock;
 /// Files and directories.
 pub mod files;
 /// Boot id and process id.
-pub mod machine;
+pub(crate) mod machine;
+/// Memory of the machine and of the process.
+pub mod memory;
 /// What the allocator holds, and returning free memory to the system.
 pub mod heap;
 /// Ends the process when a thread panics.
@@ -31,4 +33,4 @@ pub mod threads;
 /// Locks that are held during long work.
 pub mod locks;
 /// Locks and atomics of the modules that `tests/threads` checks in every order of steps.
-pub mod sync;
+pub(crate) mod sync;

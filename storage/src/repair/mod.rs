@@ -25,24 +25,24 @@ pub mod sources;
 /// Copies of damaged files.
 mod kept_copy;
 /// Looks for damage in a full segment of an open log.
-pub mod check_segment;
+pub(crate) mod check_segment;
 /// Looks for damage in image files.
-pub mod check_images;
+pub(crate) mod check_images;
 /// Repairs a full segment of an open log.
-pub mod open_log;
+pub(crate) mod open_log;
 /// Begins a new log in place of a damaged one.
-pub mod start_over;
+pub(crate) mod start_over;
 /// Opens the segments of a closed log, damaged or not.
 mod damaged_segments;
 /// Repairs a closed log.
-pub mod closed_log;
+pub(crate) mod closed_log;
 /// Gives up the end of a closed log that the shard does not have.
-pub mod abandon_tail;
+pub(crate) mod abandon_tail;
 /// Reads the lost records from another member's files.
 pub mod member_log;
 /// Repairs the log of a data directory whose start found it damaged.
 pub mod at_start;
 /// Checks and repairs everything in the background, pass after pass.
-pub mod scrub;
+pub(crate) mod scrub;
 /// The last resort: goes on with the sound part of the data.
 pub mod salvage;

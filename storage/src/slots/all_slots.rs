@@ -8,12 +8,12 @@ use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId, SlotSequence};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::counts::DatabaseCounts;
+use super::notes::{FILLING, FOLLOWER};
 use super::observer::ChangeObserver;
 use super::slot::{MoveState, ReplayError, Slot};
 use super::watch::WatchFlag;
 use crate::log::format::view_checked_record;
 use crate::log::{MORE_FOLLOWS, RecordKind, RecordView};
-use crate::slot_moves::{FILLING, FOLLOWER};
 use crate::types::ValueRef;
 use crate::types::prefetch::prefetch_all;
 use crate::types::table::KeyInElement;

@@ -5,7 +5,9 @@ use std::num::NonZeroU64;
 
 use holdfast_ids::{DatabaseId, Epoch, Lsn, SlotId, SlotSequence};
 
+use super::copy::{CopyNumber, EmitOfSlot, SlotCopies, Stepped};
 use super::counts::{DatabaseCounts, KeyCounts};
+use super::notes::{self, MoveNote};
 use super::observer::ChangeObserver;
 use super::watch::{WatchFlag, Watchers};
 use crate::apply::{Applied, ApplyError, apply};
@@ -14,12 +16,10 @@ use crate::log::{RecordHeader, RecordView};
 use crate::mutation::{DecodeError, Mutation, decode_body};
 use crate::mutations_of;
 use crate::platform::sabotage::{self, Switch};
-use crate::slot_copy::{CopyNumber, EmitOfSlot, SlotCopies, Stepped};
-use crate::slot_moves::{self, MoveNote};
 
 /// Whether and how a slot moves between two shards. Only the masters know it, in memory. What replicas have
 /// to know, and what has to survive a master, is kept as a note among the slot's data
-/// ([`crate::slot_moves`]).
+/// ([`crate::slots::notes`]).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum MoveState {
     /// The slot is not moving.
@@ -444,7 +444,7 @@ impl Slot {
 
     /// The fencing token for the slot's next record in this epoch.
     pub fn next_token(&self, epoch: Epoch) -> i64 {
-        slot_moves::next_token(self.keyspace(DatabaseId::SYSTEM), self.sequence, epoch)
+        notes::next_token(self.keyspace(DatabaseId::SYSTEM), self.sequence, epoch)
     }
 
     /// See [`super::Slots::apply_record`].
@@ -554,7 +554,7 @@ impl Database {
 
 /// Whether the mutation is about a note that concerns only its slot, and not the whole node.
 fn is_note(mutation: &Mutation<'_>) -> bool {
-    mutation.key().is_some_and(|key| slot_moves::is_note(key) && key != slot_moves::FILLING)
+    mutation.key().is_some_and(|key| notes::is_note(key) && key != notes::FILLING)
 }
 
 /// Applies a mutation to keys some of which clients watch or are blocked on.

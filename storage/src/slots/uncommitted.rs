@@ -1,6 +1,6 @@
 //! What a command has changed and not committed yet, and why it may change nothing more.
 
-use crate::writers::WriterNumber;
+use super::writers::WriterNumber;
 
 /// Records up to this many bytes are accepted without a look at the disk: the log has a reserve for them.
 const UNCHECKED_BYTES: usize = 64 << 10;

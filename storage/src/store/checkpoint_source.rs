@@ -10,11 +10,11 @@ use super::state::{Store, StoreConfig};
 use crate::checkpoint::image_files::ImageFileError;
 use crate::checkpoint::image_format::ImageBuilder;
 use crate::checkpoint::pass::{SlotSource, StoreChunks};
+use crate::checkpoint::slot_images::SlotImages;
 use crate::log::LogHealth;
 use crate::node_state::ImageRow;
 use crate::platform::sabotage::{self, Switch};
 use crate::platform::{clock, files, threads};
-use crate::slot_images::SlotImages;
 use crate::slots::{MoveState, Slot};
 
 /// Gives a checkpoint pass access to the store.

@@ -10,12 +10,12 @@ use crate::apply::ApplyError;
 use crate::checkpoint::image_format::{ChunkHeader, ImageBuilder, ImageError, ImageKind};
 use crate::checkpoint::manifest::ManifestError;
 use crate::checkpoint::receive::{ImageReceiver, ReceiveError};
+use crate::checkpoint::slot_images::load_entry;
 use crate::data_dir::DataDirError;
 use crate::log::{AppendError, EpochHistory};
 use crate::platform::threads;
 use crate::repair::scrub::Scrub;
 use crate::repair::start_over::was_started_over;
-use crate::slot_images::load_entry;
 
 /// Describes a chunk that [`Store::receive_image`] has loaded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

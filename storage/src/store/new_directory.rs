@@ -10,10 +10,10 @@ use super::state::{Store, StoreConfig};
 use crate::log::AppendError;
 use crate::mutation::{Expiry, Mutation};
 use crate::platform::clock;
-use crate::slot_moves::TOKENS;
-use crate::slot_records::{SlotRecords, Stamp};
+use crate::slots::notes::TOKENS;
+use crate::slots::records::{SlotRecords, Stamp};
+use crate::slots::writers::WriterNumber;
 use crate::types::{ValueRef, value_format};
-use crate::writers::WriterNumber;
 
 /// Keys are collected in a record, and records in the log's buffer, up to this many bytes.
 const BATCH_BYTES: usize = 256 << 10;

@@ -9,18 +9,17 @@ use holdfast_ids::{LogPoint, Lsn};
 use super::data_state::{DataState, SharedDataState};
 use super::disk_use::NewestDecision;
 use super::error::StoreError;
+use super::replay;
 use super::state::{Received, Store, StoreConfig};
 use super::truncate::newest_imaged;
 use crate::checkpoint::load;
 use crate::checkpoint::manifest::Manifest;
 use crate::checkpoint::pass::{Checkpointer, PassSettings};
-use crate::data_dir::DataDir;
+use crate::checkpoint::slot_images::LoadIntoSlots;
+use crate::data_dir::{DataDir, quarantine_limit};
 use crate::log::{Log, RecordView, Recovery, VisitError};
 use crate::platform::clock;
 use crate::platform::locks::LongMutex;
-use crate::replay;
-use crate::set_aside_limit;
-use crate::slot_images::LoadIntoSlots;
 use crate::slots::Slots;
 
 /// Name under which the log of an unfinished copy is set aside.
@@ -97,7 +96,7 @@ impl Store {
                 directory.set_aside(&directory.wal(), INCOMPLETE_WAL)?;
             }
             if let Err(error) =
-                set_aside_limit::keep_within(&directory.set_aside_dir(), INCOMPLETE_WAL, config.retain_bytes)
+                quarantine_limit::keep_within(&directory.set_aside_dir(), INCOMPLETE_WAL, config.retain_bytes)
             {
                 tracing::warn!(%error, "logs of earlier copies that were not finished could not be removed");
             }

@@ -9,8 +9,8 @@ use super::waiting_records::{Batch, WaitingRecords};
 use crate::log::format::RecordFault;
 use crate::log::{AppendError, whole_records};
 use crate::platform::threads;
-use crate::prefetch_batch::PrefetchBatch;
 use crate::slots::ReplayError;
+use crate::slots::prefetch_batch::PrefetchBatch;
 
 /// Why records from the master were not accepted.
 #[derive(Debug, thiserror::Error)]

@@ -15,10 +15,10 @@ use super::state::Store;
 use super::truncate::RebuildError;
 use crate::checkpoint::image_format::{Entry, ImageStamp};
 use crate::checkpoint::load::{ImageVisitor, load_one};
+use crate::checkpoint::slot_images::load_entry;
 use crate::log::format::view_checked_record;
 use crate::log::{ReadError, RecordKind, RecordView};
 use crate::node_state::ImageOf;
-use crate::slot_images::load_entry;
 use crate::slots::{LockedSlots, ReplayError, Slot};
 
 const CHUNK_BYTES: usize = 1 << 20;

@@ -6,10 +6,10 @@ use holdfast_ids::{DatabaseId, SlotId};
 
 use super::state::Store;
 use crate::apply::ApplyError;
+use crate::checkpoint::slot_images::COPY_STEP_BYTES;
 use crate::log::{AppendError, ReplyPoint};
 use crate::platform::files;
-use crate::slot_copy::CopyNumber;
-use crate::slot_images::COPY_STEP_BYTES;
+use crate::slots::copy::CopyNumber;
 use crate::slots::{Scratch, Slot};
 use crate::types::ValueRef;
 

@@ -11,12 +11,11 @@ use super::open_group::OpenGroup;
 use super::waiting_records::{UnappliedFrom, WaitingRecords};
 use crate::checkpoint::manifest::Manifest;
 use crate::checkpoint::pass::Checkpointer;
-use crate::data_dir::DataDir;
+use crate::data_dir::{DataDir, quarantine_limit};
 use crate::log::{AppendError, Log, LogConfig, LogHealth, SET_ASIDE};
 use crate::platform::files;
 use crate::platform::locks::LongMutex;
 use crate::repair::scrub::{Scrub, ScrubStats};
-use crate::set_aside_limit;
 use crate::slots::{LockedSlots, Scratch, Slots};
 
 /// Settings of a store.
@@ -176,7 +175,7 @@ impl Store {
         self.slots.lock_for_script(ids, now_ms, &self.log, scratch)
     }
 
-    /// Locks a slot for the code that moves it between two shards ([`crate::transfer`]).
+    /// Locks a slot for the code that moves it between two shards ([`crate::migration`]).
     pub(crate) fn lock_moving<'a>(
         &'a self,
         id: SlotId,
@@ -273,7 +272,7 @@ impl Store {
     pub(super) fn limit_set_aside(&self) {
         let folder = self.log.directory().join(SET_ASIDE);
         if let Err(error) =
-            set_aside_limit::keep_within(&folder, "", self.retain_bytes.load(Ordering::Relaxed))
+            quarantine_limit::keep_within(&folder, "", self.retain_bytes.load(Ordering::Relaxed))
         {
             tracing::warn!(folder = %folder.display(), %error, "the oldest of the data that were set aside could not be removed");
         }

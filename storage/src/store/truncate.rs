@@ -5,16 +5,16 @@ use std::path::PathBuf;
 use holdfast_ids::Lsn;
 
 use super::data_state::DataState;
+use super::replay;
 use super::state::Store;
 use crate::checkpoint::load::{self, LoadError};
 use crate::checkpoint::manifest::{Manifest, ManifestError};
+use crate::checkpoint::slot_images::LoadIntoSlots;
 use crate::data_dir::DataDirError;
 use crate::log::format::view_checked_record;
 use crate::log::{AppendError, ReadError};
 use crate::platform::sabotage::{self, Switch};
 use crate::platform::threads;
-use crate::replay;
-use crate::slot_images::LoadIntoSlots;
 use crate::slots::ReplayError;
 
 /// Why the log was not truncated, or the slots were not loaded again.

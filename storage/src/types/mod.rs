@@ -19,27 +19,29 @@ mod segment_table;
 /// Hashes of keys, and the order in which scans walk.
 pub mod key_hash;
 /// A hash table that grows without a pause and whose scans survive growth.
-pub mod table;
+pub(crate) mod table;
 /// An ordered sequence with ranks.
-pub mod rank_tree;
+pub(crate) mod rank_tree;
 /// Indexes of expiry times.
 pub(crate) mod expiries;
 /// Storage for the members of a large sorted set; each has a number.
 mod member_store;
 /// Hashes: field → value.
-pub mod hash;
+pub(crate) mod hash;
 /// Byte offsets of the last elements of a list, which make RPOP cheap.
 mod tail_offsets;
 /// Lists.
-pub mod list;
+pub(crate) mod list;
 /// Sets.
-pub mod set;
+pub(crate) mod set;
 /// Sorted sets: members ordered by score.
-pub mod sorted_set;
+pub(crate) mod sorted_set;
+/// Frees the memory of huge collections on threads of their own.
+pub(crate) mod deferred_free;
 /// Streams: entries ordered by ID, and the consumer groups that read them.
 pub mod stream;
 /// A value of any type, owned or borrowed.
-pub mod value;
+pub(crate) mod value;
 /// A key with its value, expiry and last use, in one block.
 pub(crate) mod entry;
 /// Digests of values, to compare the members of a shard.

@@ -1,4 +1,4 @@
-// What the applications on Node.js share with their test (suites/applications/replica_set.rs).
+// What the applications on Node.js share with their test (system/applications/replica_set.rs).
 const { note, pause, ports } = require('../harness');
 
 const sentinels = process.env.SENTINELS.split(' ').filter(Boolean).map(one => one.split(':'))

@@ -1,4 +1,4 @@
-"""What the applications in Python share with their test (suites/applications/replica_set.rs)."""
+"""What the applications in Python share with their test (system/applications/replica_set.rs)."""
 import itertools
 import os
 import socket

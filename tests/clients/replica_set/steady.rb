@@ -1,4 +1,4 @@
-# What the applications in Ruby share with their test (suites/applications/replica_set.rs).
+# What the applications in Ruby share with their test (system/applications/replica_set.rs).
 require "redis"
 
 Redis.silence_deprecations = true if Redis.respond_to?(:silence_deprecations=)

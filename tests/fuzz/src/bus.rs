@@ -3,14 +3,14 @@
 use bytes::BytesMut;
 use holdfast_cluster::registry::Registry;
 use holdfast_ids::NodeId;
-use holdfast_replication::wire::certificates::Certificates;
-use holdfast_replication::wire::frame::{FrameCodec, FrameKind};
-use holdfast_replication::wire::log_stream::Message;
-use holdfast_replication::wire::metadata::{Answer, LoggedChange, PackedRegistry, Request};
-use holdfast_replication::wire::{
-    body, gossip as gossip_format, hello as hello_format, slot_transfer as transfer_format, tls,
+use holdfast_net::wire::certificates::Certificates;
+use holdfast_net::wire::frame::{FrameCodec, FrameKind};
+use holdfast_net::wire::log_stream::Message;
+use holdfast_net::wire::{
+    body, gossip as gossip_format, hello as hello_format, slot_migration as transfer_format, tls,
 };
-use holdfast_server::forwarding::messages as forwarding;
+use holdfast_raft::messages::{Answer, LoggedChange, PackedRegistry, Request};
+use holdfast_server::client::forwarding::messages as forwarding;
 use tokio::io::AsyncWriteExt;
 use tokio_util::codec::{Decoder, Encoder};
 

@@ -1,11 +1,11 @@
 //! Targets for what clients send and receive, and for redis.conf.
 
+use holdfast_protocol::resp::{Answer, Batch, Limits, Protocol, ReplyWriter, RequestParser, quoting};
 use holdfast_server::config::values::Values;
 use holdfast_server::config::{directives, rewrite};
 use holdfast_server::partitioned::place::Place;
 use holdfast_server::partitioned::scored::Scored;
-use holdfast_server::resp::{Answer, Batch, Limits, Protocol, ReplyWriter, RequestParser, quoting};
-use holdfast_storage::redis_payload;
+use holdfast_storage::rdb;
 use holdfast_storage::types::value_format;
 
 /// The requests that a connection finds when its bytes come in pieces of this length, and whether it would
@@ -149,9 +149,9 @@ pub fn redis_conf(input: &[u8]) {
 /// Type and contents of a payload for RESTORE; version and CRC are added here. A payload that can be read
 /// must be written as a payload of the same value.
 pub fn redis_payload(input: &[u8]) {
-    let Ok(value) = redis_payload::read(&redis_payload::seal(input.to_vec())) else { return };
-    let Some(written) = redis_payload::write(value.as_ref(), 0) else { return };
-    let again = redis_payload::read(&written).expect("what was written can be read");
+    let Ok(value) = rdb::read(&rdb::seal(input.to_vec())) else { return };
+    let Some(written) = rdb::write(value.as_ref(), 0) else { return };
+    let again = rdb::read(&written).expect("what was written can be read");
     // Streams are written in an old form, without what Redis 8 has added.
     if !matches!(input[0], 26 | 27) {
         assert_eq!(value_format::encoded_len(value.as_ref()), value_format::encoded_len(again.as_ref()));
@@ -161,10 +161,10 @@ pub fn redis_payload(input: &[u8]) {
 /// The parts of an RDB file. RESTORE takes what is read of a key.
 pub fn redis_file(input: &[u8]) {
     let file = [b"REDIS0014", input].concat();
-    let mut reader = redis_payload::file::FileReader::new(&file[..]).expect("the head is right");
+    let mut reader = rdb::file::FileReader::new(&file[..]).expect("the head is right");
     while let Ok(Some(item)) = reader.next_item() {
-        if let redis_payload::file::Item::Key(key) = item {
-            assert!(key.payload.is_empty() || redis_payload::read(&key.payload).is_ok());
+        if let rdb::file::Item::Key(key) = item {
+            assert!(key.payload.is_empty() || rdb::read(&key.payload).is_ok());
         }
     }
 }

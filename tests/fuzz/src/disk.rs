@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use holdfast_ids::{BootId, Epoch, Lsn, ShardId, SlotId, SlotSequence};
-use holdfast_replication::metadata_group::log_store::LogStore;
+use holdfast_raft::log_store::LogStore;
 use holdfast_storage::checkpoint::image_files::ImageFile;
 use holdfast_storage::checkpoint::image_format::{CHUNK_HEADER_SIZE, ChunkHeader, ImageDecoder};
 use holdfast_storage::data_dir::DataDir;

@@ -14,8 +14,6 @@ mod archive;
 mod bus;
 /// What clients send, and the configuration.
 mod clients;
-/// Makes Lua scripts from bytes.
-mod lua_grammar;
 /// Scripts.
 mod lua;
 /// The first inputs, made by the formats' own writers.

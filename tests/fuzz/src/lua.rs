@@ -4,15 +4,14 @@
 use std::net::Ipv4Addr;
 use std::sync::{Arc, LazyLock};
 
+use holdfast_server::acl::Users;
+use holdfast_server::client::session::Session;
 use holdfast_server::config::{Invocation, SharedConfig};
 use holdfast_server::node::{BusParts, Node};
-use holdfast_server::reply_gate::Output;
+use holdfast_server::request::reply_gate::Output;
 use holdfast_server::request::{RunScratch, run_request};
-use holdfast_server::session::Session;
-use holdfast_server::users::Users;
 use holdfast_storage::store::{Store, StoreConfig};
-
-use crate::lua_grammar;
+use holdfast_test_support::lua_grammar;
 
 /// As that of a worker.
 const STACK_BYTES: usize = 8 << 20;

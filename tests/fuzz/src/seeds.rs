@@ -3,13 +3,13 @@
 
 use std::borrow::Cow;
 
-use holdfast_cluster::change::{Change, Expected, NodeAddress, NodeRecord};
+use holdfast_cluster::registry::change::{Change, Expected, NodeAddress, NodeRecord};
 use holdfast_ids::{
     ClusterId, Epoch, Incarnation, Lsn, NodeId, ShardId, SlotId, SlotRange, SlotSequence, Zone,
 };
-use holdfast_replication::wire::body;
-use holdfast_replication::wire::log_stream::Message;
-use holdfast_replication::wire::metadata::LoggedChange;
+use holdfast_net::wire::body;
+use holdfast_net::wire::log_stream::Message;
+use holdfast_raft::messages::LoggedChange;
 use holdfast_storage::checkpoint::image_format::{Compression, ImageBuilder, ImageKind, ImageStamp};
 use holdfast_storage::log::format::{RecordHeader, RecordKind, encode_record, finish_crcs};
 use holdfast_storage::mutation::{BodyBuilder, Expiry, ListEnd, Mutation};
@@ -164,16 +164,16 @@ pub fn inputs(target: &str) -> Vec<Vec<u8>> {
             messages.iter().map(|message| message.encode().expect("a message can be written")).collect()
         }
         "bus-clients" => {
-            use holdfast_server::forwarding::messages::{Carried, Kind, Message, Start};
+            use holdfast_server::client::forwarding::messages::{Carried, Kind, Message, Start};
             let carried = Carried { start: Start::Moved(Box::default()), unread: b"PING\r\n".to_vec() };
-            let carried = holdfast_replication::wire::body::encode(&carried).expect("it can be written");
+            let carried = holdfast_net::wire::body::encode(&carried).expect("it can be written");
             let mut frame = Vec::new();
             Message { kind: Kind::Data, channel: 1, body: b"+OK\r\n" }.write(&mut frame);
             Message { kind: Kind::Return, channel: 1, body: &carried }.write(&mut frame);
             vec![frame]
         }
         "bus-slot-transfer" => {
-            use holdfast_replication::wire::slot_transfer::{Message, Record};
+            use holdfast_net::wire::slot_migration::{Message, Record};
             let record = Record { slot: 7, sequence: 1, body: bodies().remove(0).into() };
             let messages = [
                 Message::Offer { name: vec![1; 20], to: ShardId([2; 20]), slots: Vec::new(), bytes: 9 },

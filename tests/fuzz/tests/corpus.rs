@@ -3,16 +3,12 @@
 //! `HOLDFAST_TEST_SEED` make a run with others. An input that breaks a target is written to the test's
 //! directory. Add it to the corpus together with the repair.
 
-/// Whether tests run in full.
-#[path = "../../src/long_run.rs"]
-mod long_run;
-
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use holdfast_fuzz::mutate::mutated;
 use holdfast_fuzz::{TARGETS, Target, seeds};
-use long_run::is_long_run;
+use holdfast_test_support::long_run::is_long_run;
 
 /// How long each target gets random changes in `.ci/long`.
 const LONG_RUN: Duration = Duration::from_secs(2);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use holdfast_server::time::utc;
+use holdfast_server::platform::time::utc;
 use holdfast_storage::platform::clock;
 
 use super::recover::confirm;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
-use holdfast_cluster::slot_plan::{self, Move};
+use holdfast_cluster::slots::slot_plan::{self, Move};
 use holdfast_ids::Cause;
 use holdfast_server::health::placement::master_for;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};

@@ -5,7 +5,7 @@
 use std::io::Write;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_cluster::change::directive;
+use holdfast_cluster::registry::change::directive;
 use holdfast_ids::SLOT_COUNT;
 use holdfast_server::health::summary;
 

@@ -4,7 +4,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_cluster::voters::VOTERS;
+use holdfast_cluster::registry::voters::VOTERS;
 use holdfast_ids::SLOT_COUNT;
 use holdfast_server::health::state::ClusterState;
 

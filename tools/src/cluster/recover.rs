@@ -1,6 +1,6 @@
 //! `holdfast cluster recover`: makes a new cluster of the surviving nodes when a majority of voters is lost
-//! for good. `holdfast_cluster::recover` makes the new registry, and
-//! `holdfast_replication::metadata_group::offline` writes it. This file talks to the operator.
+//! for good. `holdfast_cluster::registry::recover` makes the new registry, and
+//! `holdfast_raft::offline` writes it. This file talks to the operator.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_cluster::Registry;
-use holdfast_cluster::recover::recover as recovered;
+use holdfast_cluster::registry::recover::recover as recovered;
 use holdfast_ids::{ClusterId, NodeId};
-use holdfast_replication::metadata_group::offline::OfflineGroup;
+use holdfast_raft::offline::OfflineGroup;
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::platform::{clock, random};
 

@@ -3,11 +3,11 @@
 use std::fmt::Write as _;
 
 use holdfast_cluster::Registry;
-use holdfast_cluster::change::NodeRecord;
-use holdfast_cluster::recover::{Recovered, ShardOutcome};
+use holdfast_cluster::registry::change::NodeRecord;
+use holdfast_cluster::registry::recover::{Recovered, ShardOutcome};
 use holdfast_ids::{NodeId, SlotRange};
-use holdfast_replication::metadata_group::offline::KnownMetadata;
-use holdfast_server::time::utc;
+use holdfast_raft::offline::KnownMetadata;
+use holdfast_server::platform::time::utc;
 
 use crate::print::{Colour, Painter, table};
 

@@ -211,7 +211,7 @@ impl Batches {
             .zip(&counts)
             .for_each(|(command, count)| words.extend([&[count.as_bytes()], *command].concat()));
         let mut request = Vec::new();
-        holdfast_server::resp::as_client::write_request(&mut request, &words);
+        holdfast_protocol::resp::as_client::write_request(&mut request, &words);
         outlet.master.send(request)?;
         Ok(outlet.master.answer()?.into_sequence().unwrap_or_default())
     }

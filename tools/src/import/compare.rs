@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_server::commands::hyperloglog;
-use holdfast_server::resp::as_client::write_request;
+use holdfast_commands::hyperloglog;
+use holdfast_protocol::resp::as_client::write_request;
 use holdfast_storage::platform::clock::wall_clock_ms;
-use holdfast_storage::redis_payload;
+use holdfast_storage::rdb;
 use holdfast_storage::types::stream::StreamId;
 use holdfast_storage::types::{ValueRef, digest};
 use redis::Value;
@@ -305,7 +305,7 @@ impl Comparison {
             _ => return None,
         };
         let contents = match &replies[0] {
-            Value::BulkString(payload) => match redis_payload::read(payload) {
+            Value::BulkString(payload) => match rdb::read(payload) {
                 Ok(value) => print_of(value.as_ref(), now_ms + CLOCKS_MS)?,
                 Err(_) => hashed(payload),
             },

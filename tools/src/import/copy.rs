@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, HashSet};
 use anyhow::{Context as _, Result};
 use redis::{Cmd, Value, cmd};
 
+use super::chunked_copy::{self, Unfit};
 use super::connections::{Connection, REFUSED, Source, answer_of, command, text_of};
 use super::partitioned;
-use super::pieces::{self, Unfit};
 
 /// Keys whose names are asked for at once.
 const AT_ONCE: usize = 500;
@@ -223,8 +223,9 @@ impl<'c> Copier<'c> {
                 }
                 Some(refusal) => reason = refusal,
             }
-        } else if pieces::is_known(&kind) {
-            let copied = pieces::copy(self.source, self.target, name, &kind, self.replace, self.longest);
+        } else if chunked_copy::is_known(&kind) {
+            let copied =
+                chunked_copy::copy(self.source, self.target, name, &kind, self.replace, self.longest);
             let error = match copied {
                 Ok(is_copied) => return Ok(is_copied),
                 Err(error) => error,

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_server::resp::quoting;
-use holdfast_storage::redis_payload::file::{FileReader, has_head};
+use holdfast_protocol::resp::quoting;
+use holdfast_storage::rdb::file::{FileReader, has_head};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::batches::Batches;

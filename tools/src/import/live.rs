@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 
 use super::batches::{Batches, Position};
-use super::lane::{Lane, Status};
 use super::replay::{Replay, Share, Tally};
 use super::servers::{Layout, Servers};
+use super::stream::{Lane, Status};
 use super::target::{StartOver, State, Target};
 use crate::nodes::NodeClient;
 

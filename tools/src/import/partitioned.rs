@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
-use holdfast_server::glob;
-use holdfast_server::partitioned_set::Directory;
+use holdfast_commands::partitioned_set::Directory;
+use holdfast_protocol::glob;
 use redis::{RedisResult, ServerError, Value, cmd};
 
 use super::connections::{Connection, REFUSED, Source, Target, answer_of, command, text_of};

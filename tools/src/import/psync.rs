@@ -5,7 +5,7 @@ use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_server::resp::as_client::write_request;
+use holdfast_protocol::resp::as_client::write_request;
 
 use crate::login::Login;
 use crate::nodes::parse_address;

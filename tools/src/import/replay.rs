@@ -4,17 +4,18 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::BuildHasher as _;
 use std::io::Read;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_server::command_table::arguments::is;
-use holdfast_server::command_table::keys::key_indexes_with_spec;
-use holdfast_server::command_table::{CommandId, resolve};
-use holdfast_server::glob;
-use holdfast_server::resp::{Limits, RequestParser};
+use holdfast_protocol::command_table::arguments::is;
+use holdfast_protocol::command_table::keys::key_indexes_with_spec;
+use holdfast_protocol::command_table::{CommandId, resolve};
+use holdfast_protocol::glob;
+use holdfast_protocol::resp::{Limits, RequestParser};
 use holdfast_storage::number::parse_i64;
 use holdfast_storage::platform::clock::wall_clock_ms;
-use holdfast_storage::redis_payload::file::{FileReader, Item, Key, libraries_of_dump};
+use holdfast_storage::rdb::file::{FileReader, Item, Key, libraries_of_dump};
 use holdfast_storage::types::{ValueRef, value_format};
 use parking_lot::Mutex;
 

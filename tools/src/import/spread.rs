@@ -3,8 +3,8 @@
 //! two steps the keys that it reads are still as the source had them.
 
 use anyhow::{Result, bail};
-use holdfast_server::command_table::CommandId;
-use holdfast_server::command_table::arguments::is;
+use holdfast_protocol::command_table::CommandId;
+use holdfast_protocol::command_table::arguments::is;
 use holdfast_storage::number::parse_i64;
 use redis::Value;
 

@@ -194,7 +194,7 @@ pub(super) fn run_hook(terms: &Terms, source: &Servers, target: &Target) -> Resu
     let Some(hook) = &terms.hook else { return Ok(()) };
     let mut shell = Command::new("sh");
     shell.args(["-c", hook]).env("HOLDFAST_FROM", &source.name).env("HOLDFAST_TO", &target.servers.name);
-    shell.env_remove(holdfast_server::secrets::ARGUMENTS);
+    shell.env_remove(holdfast_server::config::secrets::ARGUMENTS);
     let status = crate::permissions::as_started(|| shell.spawn()).and_then(|mut hook| hook.wait());
     let status = status.context("--on-switch could not be started")?;
     ensure!(

@@ -1,12 +1,12 @@
-//! The masters that an import fills with HF.FILL (`server/src/fill.rs`). Each request may be repeated, so it
-//! is sent again, to whichever node leads the shard then, until one answers.
+//! The masters that an import fills with HF.FILL (`server/src/request/import.rs`). Each request may be
+//! repeated, so it is sent again, to whichever node leads the shard then, until one answers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
-use holdfast_server::resp::as_client::write_request;
+use holdfast_protocol::resp::as_client::write_request;
 use parking_lot::Mutex;
 use redis::Value;
 
@@ -15,7 +15,7 @@ use super::servers::{Layout, Servers};
 use crate::nodes::NodeClient;
 
 /// For so long a shard may be without a master.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(50);
 /// Errors after which the same request may succeed.
@@ -176,9 +176,9 @@ impl Master {
             };
             (self.client, has_failed) = (None, true);
             ensure!(
-                began.elapsed() < PATIENCE,
+                began.elapsed() < TIMEOUT,
                 "the target has taken nothing for {} s: {why:#}",
-                PATIENCE.as_secs()
+                TIMEOUT.as_secs()
             );
             *self.target.trouble.lock() = Some(format!("{why:#}"));
             std::thread::sleep(PAUSE);

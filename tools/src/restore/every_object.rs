@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use holdfast_archive::catalog::Catalog;
-use holdfast_server::time::utc;
+use holdfast_server::platform::time::utc;
 use holdfast_storage::platform::clock::wall_clock_ms;
 
 use crate::archives::short;

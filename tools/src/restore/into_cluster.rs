@@ -8,13 +8,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_commands::locks::is_lock;
+use holdfast_commands::partitioned_set::Directory;
 use holdfast_ids::{ClusterId, DatabaseId, ShardId};
-use holdfast_server::commands::locks::is_lock;
-use holdfast_server::library_format;
+use holdfast_lua::library_format;
 use holdfast_server::partitioned::place::score_to_bytes;
-use holdfast_server::partitioned_set::Directory;
 use holdfast_storage::platform::clock::wall_clock_ms;
-use holdfast_storage::redis_payload;
+use holdfast_storage::rdb;
 use holdfast_storage::types::ValueRef;
 use redis::{Cmd, RedisResult, Value};
 
@@ -30,7 +30,7 @@ use crate::print::{counted, grouped, print_line, quoted};
 /// A batch has at most this many keys, and about this many bytes.
 const BATCH: (usize, usize) = (1000, 4 << 20);
 /// For so long a shard of the target may be without a master.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Errors after which the same request may succeed.
 const PASSING: [&str; 5] = ["MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN", "LOADING"];
 /// The same, from a member of a replica set that is not the master any more.
@@ -226,7 +226,7 @@ impl Sender {
             self.sets.push(Set { database, name, directory, expiry_ms: key.expiry_ms, is_written_since });
             return Ok(());
         }
-        let Some(payload) = is_alive.then(|| redis_payload::write(key.value, now_ms)).flatten() else {
+        let Some(payload) = is_alive.then(|| rdb::write(key.value, now_ms)).flatten() else {
             self.expired += 1;
             return Ok(());
         };
@@ -251,9 +251,8 @@ impl Sender {
                 Err(error) if has_failed => error,
                 Err(error) => return Err(error),
             };
-            if began.elapsed() > PATIENCE {
-                return Err(why)
-                    .context(format!("the target has taken nothing for {} s", PATIENCE.as_secs()));
+            if began.elapsed() > TIMEOUT {
+                return Err(why).context(format!("the target has taken nothing for {} s", TIMEOUT.as_secs()));
             }
             has_failed = true;
             std::thread::sleep(Duration::from_millis(200));

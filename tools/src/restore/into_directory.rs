@@ -6,10 +6,10 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use holdfast_archive::setup::Setup;
+use holdfast_commands::locks::is_lock;
+use holdfast_commands::partitioned_set::Directory;
 use holdfast_ids::{DatabaseId, SlotId};
-use holdfast_server::commands::locks::is_lock;
-use holdfast_server::partitioned_set::Directory;
-use holdfast_server::users::lines::STORED_KEY;
+use holdfast_server::acl::lines::STORED_KEY;
 use holdfast_storage::data_dir::{DataDir, DataDirError};
 use holdfast_storage::platform::files::sync_directory;
 use holdfast_storage::store::NewDirectory;

@@ -5,7 +5,7 @@ use holdfast_archive::catalog::Catalog;
 use holdfast_archive::names::is_mark_name;
 use holdfast_archive::plan::{Cut, Moment, PlanError, plan};
 use holdfast_archive::stretch::CLOCKS_DIFFER_MS_MAX;
-use holdfast_server::time::{self, utc};
+use holdfast_server::platform::time::{self, utc};
 use holdfast_storage::platform::clock::wall_clock_ms;
 
 use crate::archives::{Archive, fork_advice, short};

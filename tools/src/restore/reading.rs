@@ -9,12 +9,12 @@ use clap::Args;
 use holdfast_archive::objects::Objects;
 use holdfast_archive::plan::Cut;
 use holdfast_archive::restore::{bytes_to_read, restore, rounds};
+use holdfast_commands::partitioned_set::Directory;
 use holdfast_ids::{DatabaseId, ShardId, SlotId};
+use holdfast_protocol::glob;
+use holdfast_server::acl::lines::STORED_KEY;
 use holdfast_server::config::value_kind;
-use holdfast_server::glob;
-use holdfast_server::partitioned_set::Directory;
-use holdfast_server::platform::available_memory_bytes;
-use holdfast_server::users::lines::STORED_KEY;
+use holdfast_storage::platform::memory::available_memory_bytes;
 use holdfast_storage::types::ValueRef;
 
 use crate::archives::key_of;

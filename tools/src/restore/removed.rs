@@ -13,12 +13,12 @@ use holdfast_archive::plan::{Cut, Moment, cut_at, plan};
 use holdfast_archive::records::Records;
 use holdfast_archive::restore::{rounds, shard_at};
 use holdfast_archive::stretch::{CLOCKS_DIFFER_MS_MAX, Piece, Stretch};
+use holdfast_commands::partitioned_set::{Directory, SetId};
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
-use holdfast_server::partitioned_set::{Directory, SetId};
 use holdfast_storage::log::RecordView;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
+use holdfast_storage::slots::writers::{ChangeReader, Changes, NOTE_LASTS_MS, WriterNumber};
 use holdfast_storage::types::{Value, ValueRef, value_format};
-use holdfast_storage::writers::{ChangeReader, Changes, NOTE_LASTS_MS, WriterNumber};
 
 use super::reading::{EachKey, Extras, Key, Reading, Source, Wanted};
 use crate::accident::{Kind, Place, writer_word};

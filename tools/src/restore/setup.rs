@@ -7,8 +7,8 @@ use holdfast_archive::objects::Objects;
 use holdfast_archive::plan::Cut;
 use holdfast_archive::setup::{self, Setup};
 use holdfast_ids::ShardId;
-use holdfast_server::time::utc;
-use holdfast_server::users::lines::rules_of;
+use holdfast_server::acl::lines::rules_of;
+use holdfast_server::platform::time::utc;
 
 use super::reading::Wanted;
 use crate::archives::short;
@@ -17,7 +17,7 @@ use crate::nodes::{NodeClient, parse_address};
 use crate::print::{counted, print_line};
 
 /// A change of users waits for nodes that have fallen silent.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The setup of each shard with the time at which it was written, or why it cannot be read.
 pub(super) struct Setups(Vec<(ShardId, holdfast_archive::Result<(u64, Setup)>)>);
@@ -81,7 +81,7 @@ impl Users<'_> {
         old.sort_by_key(|(name, _)| name == login.user.as_deref().unwrap_or("default"));
         let (host, port) = parse_address(address)?;
         let mut node = NodeClient::connect(&host, port, login)?;
-        node.set_answer_timeout(PATIENCE)?;
+        node.set_answer_timeout(TIMEOUT)?;
         let present = rules_of(node.call::<Vec<String>>(&["ACL", "LIST"])?.join("\n").as_bytes());
         let (mut restored, mut kept) = (Vec::new(), Vec::new());
         for (name, rules) in old.iter().filter(|(name, rules)| present.get(name) != Some(rules)) {

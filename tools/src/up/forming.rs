@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use holdfast_cluster::voters::VOTERS;
+use holdfast_cluster::registry::voters::VOTERS;
 
 use super::cluster_file::LocalClusterConfig;
 use super::connect::connect;

@@ -5,8 +5,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
+use holdfast_protocol::resp::quoting;
 use holdfast_server::platform::replace_file;
-use holdfast_server::resp::quoting;
 use holdfast_storage::platform::random;
 
 use super::arguments::UpArguments;

@@ -10,11 +10,11 @@ use clap::Args;
 use holdfast_archive::catalog::Catalog;
 use holdfast_archive::names::StretchId;
 use holdfast_ids::{DatabaseId, Lsn};
-use holdfast_server::glob;
-use holdfast_server::time::utc;
+use holdfast_protocol::glob;
+use holdfast_server::platform::time::utc;
 use holdfast_storage::log::RecordView;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
-use holdfast_storage::writers::{Changes, WriterNumber};
+use holdfast_storage::slots::writers::{Changes, WriterNumber};
 
 use super::history::who;
 use super::removals::{ROWS_MAX, ROWS_SHOWN, Remedy, Removals, Who, print_deleted_users, shell_word};

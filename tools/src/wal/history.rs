@@ -7,9 +7,9 @@ use std::io::Write;
 use anyhow::Result;
 use clap::Args;
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
-use holdfast_server::time::utc;
+use holdfast_server::platform::time::utc;
 use holdfast_storage::mutation::Mutation;
-use holdfast_storage::writers::{Writer, WriterNumber};
+use holdfast_storage::slots::writers::{Writer, WriterNumber};
 
 use super::dump::{describe, touches};
 use super::sources::Span;

@@ -106,13 +106,14 @@ pub fn wal(arguments: &WalArguments, out: &mut dyn Write) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use holdfast_ids::{Epoch, Lsn, ShardId, SlotId, SlotSequence};
     use holdfast_storage::data_dir::DataDir;
     use holdfast_storage::log::{
         FsyncPolicy, Log, LogConfig, RecordHeader, RecordKind, RecordView, VisitError, encode_record, reader,
     };
     use holdfast_storage::mutation::{BodyBuilder, Expiry, Mutation};
+
+    use super::*;
 
     fn sample() -> tempfile::TempDir {
         let directory = tempfile::tempdir().unwrap();

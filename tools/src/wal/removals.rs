@@ -10,11 +10,11 @@ use holdfast_archive::catalog::Catalog;
 use holdfast_archive::names::StretchId;
 use holdfast_archive::setup;
 use holdfast_ids::{DatabaseId, Lsn};
-use holdfast_server::time::utc;
-use holdfast_server::users::lines::rules_of;
+use holdfast_server::acl::lines::rules_of;
+use holdfast_server::platform::time::utc;
 use holdfast_storage::log::{MORE_FOLLOWS, RecordView};
 use holdfast_storage::mutation::Mutation;
-use holdfast_storage::writers::{Changes, Writer};
+use holdfast_storage::slots::writers::{Changes, Writer};
 
 use super::history::who;
 use crate::accident::{Kind, Place};

@@ -9,9 +9,9 @@ use holdfast_archive::catalog::Catalog;
 use holdfast_archive::names::StretchId;
 use holdfast_archive::records::Records;
 use holdfast_ids::{Lsn, ShardId};
-use holdfast_server::time::{self, utc};
+use holdfast_server::platform::time::{self, utc};
 use holdfast_storage::log::{RecordView, VisitError, reader};
-use holdfast_storage::writers::{ChangeReader, NOTE_LASTS_MS};
+use holdfast_storage::slots::writers::{ChangeReader, NOTE_LASTS_MS};
 
 use super::read_log::{self, log_directory};
 use crate::archives::{Archive, ArchiveOptions, KeyOption, short};

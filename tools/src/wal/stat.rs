@@ -5,9 +5,9 @@ use std::io::Write;
 
 use anyhow::Result;
 use holdfast_ids::Lsn;
-use holdfast_server::time::utc;
+use holdfast_server::platform::time::utc;
 use holdfast_storage::log::{RecordKind, RecordView};
-use holdfast_storage::writers::ChangeReader;
+use holdfast_storage::slots::writers::ChangeReader;
 
 use super::sources::Logs;
 use crate::print::human_bytes;

@@ -8,7 +8,7 @@ use holdfast_archive::records::Records;
 use holdfast_ids::Lsn;
 use holdfast_storage::log::reader::{self, SequenceCheck};
 use holdfast_storage::log::{RecordKind, RecordView, RecordVisitor, VisitError};
-use holdfast_storage::writers::ChangeReader;
+use holdfast_storage::slots::writers::ChangeReader;
 
 use super::explain::explain;
 use crate::archives::Archive;

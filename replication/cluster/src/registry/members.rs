@@ -5,10 +5,10 @@ use alloc::vec::Vec;
 
 use holdfast_ids::{ClusterId, Epoch, NodeId, ShardId, SlotRange};
 
+use super::change::{Change, Expected, NodeRecord, Outcome, Refusal};
+use super::shard_config::ShardRegister;
+use super::start_claim::StartClaim;
 use super::{FIRST_RULES, Registry};
-use crate::change::{Change, Expected, NodeRecord, Outcome, Refusal};
-use crate::shard_register::ShardRegister;
-use crate::start_claim::StartClaim;
 
 /// How many forgotten nodes are remembered. CLUSTER FORGET is sent to every node in turn, and has to succeed
 /// on each.

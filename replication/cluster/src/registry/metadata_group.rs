@@ -5,8 +5,8 @@ use alloc::collections::BTreeSet;
 use holdfast_ids::NodeId;
 
 use super::Registry;
-use crate::change::{Outcome, Refusal};
-use crate::durations::Durations;
+use super::change::{Outcome, Refusal};
+use super::durations::Durations;
 
 impl Registry {
     pub(super) fn set_voters(

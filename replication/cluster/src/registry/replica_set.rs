@@ -12,7 +12,7 @@ use alloc::string::String;
 use holdfast_ids::{NodeId, SLOT_COUNT, SlotRange};
 
 use super::Registry;
-use crate::change::{Change, NodeAddress, Refusal};
+use super::change::{Change, NodeAddress, Refusal};
 
 impl Registry {
     /// The name of this replica set; `None` for a sharded cluster.

@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 
 use holdfast_ids::{NodeId, ShardId, SlotId, SlotRange};
 
+use super::change::{Outcome, Refusal};
 use super::{Registry, ShardState};
-use crate::change::{Outcome, Refusal};
 
 pub(super) fn each(ranges: &[SlotRange]) -> BTreeSet<SlotId> {
     ranges.iter().flat_map(|range| range.slots()).collect()

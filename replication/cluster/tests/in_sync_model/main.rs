@@ -4,7 +4,7 @@
 //! docs/safety-tests.md has the results so far.
 //!
 //! `cargo test -p holdfast-cluster --test in_sync_model -- --nocapture` prints the number of states. To
-//! search within other limits: `HOLDFAST_MODEL='members=3 epochs=4 writes=2 …' cargo test --profile dist …
+//! search within other limits: `HOLDFAST_MODEL='members=3 epochs=4 writes=2 …' cargo test --release …
 //! search_within_given_limits`; see [`search_within_given_limits`].
 
 /// The state of one shard.

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_cluster::election::may_begin::may_begin_epoch;
+use holdfast_cluster::election::promotion::{Decision, Election, MemberState, Rules};
+use holdfast_cluster::gossip::message::LogReport;
+use holdfast_cluster::in_sync::keeper::{CommitTerms, InSyncKeeper};
 use holdfast_cluster::in_sync::{Ack, Follower, SetChange, WriteAck};
-use holdfast_cluster::in_sync_keeper::{CommitTerms, InSyncKeeper};
-use holdfast_cluster::may_begin::may_begin_epoch;
-use holdfast_cluster::message::LogReport;
-use holdfast_cluster::promotion::{Decision, Election, MemberState, Rules};
-use holdfast_cluster::shard_register::{self, ShardRegister};
+use holdfast_cluster::registry::shard_config::{self, ShardRegister};
 use holdfast_cluster::{Expected, Health, Refusal};
 use holdfast_ids::{CommitLimit, Epoch, LogPoint, Lsn, NodeId, ShardId};
 
@@ -55,10 +55,10 @@ impl Register {
             Pending::Election { epoch, candidate } => {
                 let epoch = Epoch(epoch.into());
                 let candidate = candidate.map(id);
-                Some(shard_register::Pending::Election { epoch, candidate, accepts_loss: false })
+                Some(shard_config::Pending::Election { epoch, candidate, accepts_loss: false })
             }
             Pending::Handover { epoch, to } => {
-                Some(shard_register::Pending::Handover { epoch: Epoch(epoch.into()), to: id(to) })
+                Some(shard_config::Pending::Handover { epoch: Epoch(epoch.into()), to: id(to) })
             }
         };
         real
@@ -72,10 +72,10 @@ impl Register {
         self.unclean_epoch = real.unclean_epoch.0 as u8;
         self.pending = match real.pending {
             None => Pending::Nothing,
-            Some(shard_register::Pending::Election { epoch, candidate, .. }) => {
+            Some(shard_config::Pending::Election { epoch, candidate, .. }) => {
                 Pending::Election { epoch: epoch.0 as u8, candidate: candidate.map(|node| node.0[0]) }
             }
-            Some(shard_register::Pending::Handover { epoch, to }) => {
+            Some(shard_config::Pending::Handover { epoch, to }) => {
                 Pending::Handover { epoch: epoch.0 as u8, to: to.0[0] }
             }
         };

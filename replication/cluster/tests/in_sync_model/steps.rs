@@ -2,8 +2,8 @@
 //! while. A master answers clients as soon as the rules allow it. The rules are those of holdfast-cluster
 //! (`rules.rs`); each protection can be switched off.
 
+use holdfast_cluster::election::promotion::Decision;
 use holdfast_cluster::in_sync::{SetChange, WriteAck};
-use holdfast_cluster::promotion::Decision;
 use holdfast_ids::Epoch;
 
 use crate::rules::{SHARD, change_register, decide, id, may_begin, new_set};

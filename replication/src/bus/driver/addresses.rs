@@ -7,9 +7,9 @@ use std::net::SocketAddr;
 
 use holdfast_cluster::interface::Input;
 use holdfast_ids::NodeId;
+use holdfast_net::platform;
 
 use super::{Driver, TaskResult, WantedHost};
-use crate::platform;
 use crate::requests::Announced;
 
 /// While a member does not answer, its host name is looked up again after this time.

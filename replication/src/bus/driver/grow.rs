@@ -2,15 +2,15 @@
 //! also takes all slots, so that its clients are served at once. A node that has never taken a write does
 //! not: it may be one of several that `holdfast cluster create` is about to form.
 
-use holdfast_cluster::change::Change;
 use holdfast_cluster::interface::OwnRecord;
+use holdfast_cluster::registry::change::Change;
 use holdfast_ids::{ClusterId, Epoch, SlotId, SlotRange, SlotSequence};
+use holdfast_net::links::SharedIdentity;
+use holdfast_raft::MetadataGroup;
 use holdfast_storage::store::Store;
 
 use super::membership::{found_cluster, random};
 use crate::bus::config::StartError;
-use crate::links::SharedIdentity;
-use crate::metadata_group::MetadataGroup;
 
 /// Whether the directory has never been a member's, and has something that a new cluster must continue.
 pub(super) fn is_of_lone_node(store: &Store, myself: &OwnRecord) -> bool {

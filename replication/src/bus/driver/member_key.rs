@@ -1,19 +1,19 @@
-//! Makes, fetches and keeps the member key of a cluster without `cluster-secret`. [`crate::wire::secrets`]
-//! has the rules.
+//! Makes, fetches and keeps the member key of a cluster without `cluster-secret`.
+//! [`holdfast_net::wire::secrets`] has the rules.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use holdfast_cluster::change::NodeRecord;
+use holdfast_cluster::registry::change::NodeRecord;
 use holdfast_ids::ClusterId;
+use holdfast_net::links::SharedIdentity;
+use holdfast_net::links::connect::connect;
+use holdfast_net::wire::frame::FrameKind;
+use holdfast_net::wire::member_key::MemberKey;
+use holdfast_net::wire::secrets::Membership;
 use holdfast_storage::store::Store;
 
 use super::Driver;
 use crate::bus::config::StartError;
-use crate::links::SharedIdentity;
-use crate::links::connect::connect;
-use crate::wire::frame::FrameKind;
-use crate::wire::member_key::MemberKey;
-use crate::wire::secrets::Membership;
 
 /// The key in this node's directory, if it uses one.
 pub(super) fn kept_key(me: &SharedIdentity, store: &Store) -> Result<Option<MemberKey>, StartError> {

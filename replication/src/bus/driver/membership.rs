@@ -2,18 +2,18 @@
 
 use std::io;
 
-use holdfast_cluster::change::{NodeAddress, NodeRecord};
 use holdfast_cluster::interface::{Input, OwnRecord};
+use holdfast_cluster::registry::change::{NodeAddress, NodeRecord};
 use holdfast_ids::{ClusterId, NodeId, ShardId};
+use holdfast_net::links::SharedIdentity;
+use holdfast_net::platform;
+use holdfast_raft::MetadataGroup;
 use holdfast_storage::store::Store;
 use tokio::sync::oneshot;
 
 use super::Driver;
 use super::member_key::make_key;
 use crate::bus::config::StartError;
-use crate::links::SharedIdentity;
-use crate::metadata_group::MetadataGroup;
-use crate::platform;
 use crate::stream::role::RoleOrder;
 
 /// Bytes of an id.

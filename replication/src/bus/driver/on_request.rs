@@ -1,7 +1,7 @@
 //! Requests of the server and of other nodes' moves of slots.
 
-use holdfast_cluster::change::Outcome;
 use holdfast_cluster::interface::Input;
+use holdfast_cluster::registry::change::Outcome;
 
 use super::Driver;
 use crate::requests::{Answer, Request};

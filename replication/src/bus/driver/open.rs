@@ -3,34 +3,33 @@
 use std::sync::Arc;
 
 use holdfast_cluster::StartClaim;
-use holdfast_cluster::cluster::Cluster;
 use holdfast_cluster::interface::{Input, OwnRecord};
+use holdfast_cluster::machine::Cluster;
 use holdfast_ids::{ClusterId, Incarnation};
+use holdfast_net::links::address_book::AddressBook;
+use holdfast_net::links::{Links, SharedIdentity};
+use holdfast_net::platform;
+use holdfast_net::platform::sabotage::{self, Switch};
+use holdfast_net::wire::hello::Identity;
+use holdfast_net::wire::secrets::Membership;
+use holdfast_net::wire::start_book::own_start;
+use holdfast_raft::MetadataGroup;
 use holdfast_storage::store::Store;
 use tokio::sync::{Notify, mpsc, watch};
 
-use super::grow;
 use super::member_key::{kept_key, make_key};
 use super::membership::{found_cluster, random};
-use super::{Driver, as_the_core_sees};
+use super::{Driver, as_the_core_sees, grow};
 use crate::bus::config::{BusConfig, ServerCallbacks, StartError, check_own_part, check_secret};
 use crate::bus::remembered_logs;
 use crate::bus::services::Services;
 use crate::handle::{ClusterPart, Handle};
-use crate::links::address_book::AddressBook;
-use crate::links::{Links, SharedIdentity};
-use crate::metadata_group::MetadataGroup;
-use crate::platform;
-use crate::platform::sabotage::{self, Switch};
+use crate::migration::MoveContext;
 use crate::pubsub::{Dialer, PubSub};
 use crate::requests::Requests;
 use crate::standalone;
 use crate::status::Status;
 use crate::stream::shard_stream::{ShardStream, StreamConfig};
-use crate::transfer::MoveContext;
-use crate::wire::hello::Identity;
-use crate::wire::secrets::Membership;
-use crate::wire::start_book::own_start;
 
 /// At most this many events of connections wait for the driver; then the connections that have more wait.
 const CONNECTION_EVENTS_MAX: usize = 1024;

@@ -1,8 +1,11 @@
 //! Carries out the orders of the cluster core.
 
 use holdfast_cluster::interface::Input;
-use holdfast_cluster::orders::{Done, Job, Order, SlotContents, Work};
+use holdfast_cluster::interface::actions::{Done, Job, Order, SlotContents, Work};
 use holdfast_ids::SlotId;
+use holdfast_net::links::connect::connect;
+use holdfast_net::platform;
+use holdfast_net::wire::frame::FrameKind;
 use holdfast_storage::log::FsyncPolicy;
 use holdfast_storage::slots::{MoveState, Slot};
 use holdfast_storage::store::Store;
@@ -10,11 +13,8 @@ use tokio::sync::oneshot;
 
 use super::membership::ended;
 use super::{Driver, TaskResult};
-use crate::links::connect::connect;
-use crate::platform;
 use crate::status::moves::{MoveRequest, new_move_name};
 use crate::stream::role::RoleOrder;
-use crate::wire::frame::FrameKind;
 
 /// A node that is asked whether it lives gets the node timeout to answer, but at least this time.
 const PROBE_MS_MIN: u64 = 2000;

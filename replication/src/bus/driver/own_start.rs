@@ -1,20 +1,20 @@
 //! What this node does when the other members do not take it for the node whose directory it has
-//! ([`holdfast_cluster::starts`]).
+//! ([`holdfast_cluster::membership::starts`]).
 
 use holdfast_cluster::Verdict;
 use holdfast_cluster::interface::{Input, OwnRecord};
 use holdfast_cluster::registry::Registry;
 use holdfast_ids::Incarnation;
+use holdfast_net::links::connect::{ConnectError, connect};
+use holdfast_net::platform;
+use holdfast_net::wire::frame::FrameKind;
+use holdfast_net::wire::hello::HelloError;
+use holdfast_net::wire::start_book::own_start;
 
 use super::Driver;
 use super::membership::ended;
 use crate::bus::config::StartError;
-use crate::links::connect::{ConnectError, connect};
-use crate::platform;
 use crate::stream::role::RoleOrder;
-use crate::wire::frame::FrameKind;
-use crate::wire::hello::HelloError;
-use crate::wire::start_book::own_start;
 
 impl Driver {
     /// Notes in the data directory that the cluster has recorded this start. A later start shows by it that

@@ -2,21 +2,21 @@
 
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 
-use holdfast_cluster::change::NodeAddress;
 use holdfast_cluster::interface::Settings;
+use holdfast_cluster::registry::change::NodeAddress;
 use holdfast_cluster::{Ask, SlotContents};
 use holdfast_ids::{ClusterId, ShardId, SlotId, Zone};
+use holdfast_net::wire::secrets::Secrets;
+use holdfast_raft::log_store::{Group, LogStore};
+use holdfast_storage::migration::IncomingSlots;
 use holdfast_storage::mutation::Mutation;
 use holdfast_storage::slots::{MoveState, Scratch};
 use holdfast_storage::store::StoreConfig;
-use holdfast_storage::transfer::IncomingSlots;
 
 use super::*;
 use crate::bus::config::ServerCallbacks;
 use crate::handle::Handle;
-use crate::metadata_group::log_store::{Group, LogStore};
 use crate::requests::Announced;
-use crate::wire::secrets::Secrets;
 
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use holdfast_cluster::in_sync::{Condition, OutOfSyncReason, WriteAck, out_of_sync_reason};
 use holdfast_ids::NodeId;
+use holdfast_net::platform;
 
 use super::{Replica, Replicas, ReplicationRole, Stage, State, acked_lsn};
-use crate::platform;
 use crate::status::replication::{LinkState, OwnPart, ReplicaSync, SyncState};
 
 impl State {

@@ -1,10 +1,11 @@
 //! How partitioned sets begin and end, and how they come back from backups.
 
+use holdfast_commands::partitioned_set::PART_COUNT;
+
 use super::super::lifetime::{create_set, delete_if_ended, name_set};
 use super::super::restore::Step;
 use super::*;
 use crate::partitioned::place::score_to_bytes;
-use crate::partitioned_set::PART_COUNT;
 
 #[test]
 fn a_set_lives_as_long_as_its_key_whatever_the_key_is_called() {

@@ -28,7 +28,7 @@ pub const RECORD_SIZE_MAX: usize = 1 << 30;
 /// limit as a record, and needs some space for its own header.
 pub const CHUNK_SIZE_MAX: usize = RECORD_SIZE_MAX - (1 << 20);
 /// Size of the longest key that can be written. One record must have space for two keys, and for a key with
-/// an element of a collection: a record that would be too long is divided ([`crate::split_mutation`]), but a
+/// an element of a collection: a record that would be too long is divided ([`crate::mutation::split`]), but a
 /// key or an element never is.
 pub const KEY_BYTES_MAX: usize = 64 << 20;
 /// Size of the longest element of a collection. A hash's field and its value together count as one element.
@@ -74,7 +74,7 @@ impl RecordKind {
 pub struct RecordHeader {
     /// The record's kind.
     pub kind: RecordKind,
-    /// [`MORE_FOLLOWS`], and the number of the writer ([`crate::writers`]).
+    /// [`MORE_FOLLOWS`], and the number of the writer ([`crate::slots::writers`]).
     pub flags: u8,
     /// The slot that the record changes.
     pub slot: SlotId,

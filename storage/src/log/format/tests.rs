@@ -1,11 +1,10 @@
 //! Tests of the log's format.
 
 use holdfast_ids::{BootId, Epoch, Lsn, ShardId, SlotId, SlotSequence};
+use holdfast_test_support::samples;
 
 use super::header::{HISTORY_AT, MARK_SIZE};
-
 use super::*;
-use crate::samples;
 
 fn header() -> RecordHeader {
     RecordHeader {

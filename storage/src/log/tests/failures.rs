@@ -2,6 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
+use holdfast_test_support::wait::wait_until;
+
 use super::super::format::{finish_crcs, record_length};
 use super::super::reader::{self, SequenceCheck, SequenceGap};
 use super::super::segment_scan::SegmentScan;
@@ -11,14 +13,6 @@ fn names_ending(directory: &Path, ending: &str) -> Vec<String> {
     let mut names = files::list(directory).unwrap();
     names.retain(|name| name.ends_with(ending));
     names
-}
-
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = crate::platform::clock::monotonic_ms() + 10_000;
-    while !condition() {
-        assert!(crate::platform::clock::monotonic_ms() < deadline, "this never happened: {what}");
-        std::thread::yield_now();
-    }
 }
 
 /// Appends `count` records of slot 5.

@@ -3,23 +3,14 @@
 
 use std::time::Duration;
 
-use super::*;
+use holdfast_test_support::wait::wait_until;
 
-/// Longer than any step of these tests takes, even on a busy machine.
-const TIMEOUT_MS: u64 = 30_000;
+use super::*;
 
 fn open_with_everysec(directory: &Path) -> Arc<Log> {
     let config = LogConfig { segment_size: 64 << 20, fsync: FsyncPolicy::EverySecond, ..config() };
     let mut visitor = |_: &RecordView<'_>| -> Result<(), VisitError> { Ok(()) };
     Log::open(directory, OWNER, &config, Lsn::ZERO, Lsn::ZERO, &mut visitor).unwrap().0
-}
-
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = crate::platform::clock::monotonic_ms() + TIMEOUT_MS;
-    while !condition() {
-        assert!(crate::platform::clock::monotonic_ms() < deadline, "waited in vain until {what}");
-        std::thread::sleep(Duration::from_millis(1));
-    }
 }
 
 #[test]

@@ -43,6 +43,7 @@ use crate::checkpoint::image_format::ImageBuilder;
 use crate::checkpoint::load::{self, LoadError};
 use crate::checkpoint::manifest::{Manifest, ManifestError};
 use crate::checkpoint::pass::{Checkpointer, PassError, PassSettings, SlotSource, StoreChunks};
+use crate::checkpoint::slot_images::{LoadIntoSlots, SlotImages};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::log::OpenError;
 use crate::log::format::SegmentHeader;
@@ -50,7 +51,6 @@ use crate::log::reader::{LostPart, newest_mark, walk_past_damage};
 use crate::log::segment::lsn_of_name;
 use crate::node_state::{ImageOf, ImageRow};
 use crate::platform::files;
-use crate::slot_images::{LoadIntoSlots, SlotImages};
 use crate::slots::Slots;
 use replay::SalvageReplay;
 

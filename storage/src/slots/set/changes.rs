@@ -12,11 +12,11 @@ use crate::keyspace::Keyspace;
 use crate::log::{AppendError, Log, LogHealth};
 use crate::mutation::Mutation;
 use crate::platform::sabotage::{self, Switch};
-use crate::slot_moves::{TOKENS, tokens_above};
-use crate::slot_records::{SlotRecords, Stamp};
+use crate::slots::notes::{TOKENS, tokens_above};
 use crate::slots::observer::KeyEventListener;
+use crate::slots::records::{SlotRecords, Stamp};
 use crate::slots::slot::{MoveState, Slot};
-use crate::writers::WriterNumber;
+use crate::slots::writers::WriterNumber;
 
 impl LockedSlots<'_> {
     /// Applies the mutation and, if it changed something, adds it to the command's record. A refused mutation
@@ -201,7 +201,7 @@ impl LockedSlots<'_> {
         }
     }
 
-    /// Logs whom that number stands for ([`crate::writers::Writer::note_key`]). Call it after the last
+    /// Logs whom that number stands for ([`crate::slots::writers::Writer::note_key`]). Call it after the last
     /// change.
     pub fn note_writer(&mut self, key: &[u8]) {
         if let Some(first) = self.scratch.records.iter_mut().find(|records| !records.is_empty()) {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::fill::Fill;
 use super::id::StreamId;
 use super::node::{Node, StreamEntry};
-use crate::deferred_free::free_later;
+use crate::types::deferred_free::free_later;
 
 /// Memory of a node besides the node itself and its bytes: its place in the tree, and the reference counts.
 const PLACE_BYTES: usize = 3 * size_of::<(StreamId, Arc<Node>)>() / 2 + 16;

@@ -130,7 +130,7 @@ impl Idempotency {
         let (added, duplicates) = (self.added, AtomicU64::new(self.duplicates()));
         let before = std::mem::replace(self, Self { added, duplicates, ..Self::new(retention) });
         let bytes = before.memory_bytes();
-        crate::deferred_free::free_later(before, bytes);
+        crate::types::deferred_free::free_later(before, bytes);
     }
 
     /// Remembers a message.

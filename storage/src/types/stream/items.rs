@@ -333,8 +333,9 @@ impl<'a> Reader<'a> {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_test_support::samples;
+
     use super::*;
-    use crate::samples;
     use crate::types::{ValueRef, digest};
 
     fn id(ms: u64) -> StreamId {

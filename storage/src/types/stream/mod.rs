@@ -282,7 +282,7 @@ impl Stream {
         let Some(group) = self.groups.remove(name) else { return false };
         let bytes = group.memory_bytes();
         self.groups_memory -= name.len() + bytes;
-        crate::deferred_free::free_later(group, bytes);
+        super::deferred_free::free_later(group, bytes);
         true
     }
 

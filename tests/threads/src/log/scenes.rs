@@ -82,7 +82,7 @@ pub fn no_reply_is_released_beyond_the_position_that_a_deposed_master_reports() 
 
 /// The log is replaced by another one that begins at a higher position. A reply that was held for the old log
 /// must not be taken for a reply of the new one. So a thread that sees a position of the new log must see the
-/// truncation, too. The reply gate looks in this order (server/src/reply_gate.rs).
+/// truncation, too. The reply gate looks in this order (server/src/request/reply_gate/mod.rs).
 pub fn a_thread_that_sees_a_position_of_a_new_log_sees_the_truncation() {
     loom::model(|| {
         let positions = Arc::new(Positions::default());

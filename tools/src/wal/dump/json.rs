@@ -1,7 +1,7 @@
 //! A mutation as a JSON object: its name, and its fields under their own names.
 
 use holdfast_storage::mutation::{FieldValue, Mutation};
-use holdfast_storage::writers::Writer;
+use holdfast_storage::slots::writers::Writer;
 use serde_json::{Map, Value, json};
 
 /// A client that has written; null when it is not known.

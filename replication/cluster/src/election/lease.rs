@@ -1,0 +1,247 @@
+//! Decides whether this node may serve now. A master serves only while it has a lease. After a start, or
+//! after it was in a minority, a node serves only once its registry is as new as those of the voters. The
+//! full-coverage rule comes last.
+//!
+//! A master has a lease while a majority of the voters has answered pings that it sent less than a lease time
+//! (`durations.rs`) ago by its own clock. A voter that knows of an election grants the old master no more
+//! leases, and tells the metadata leader when it granted the last one. No member is promoted before a
+//! majority of the voters has granted nothing for an eighth longer than a lease time by *their* clocks, or
+//! the old master itself says that it has stopped. Any two majorities share a voter, so two masters never
+//! serve at once, as long as clocks' rates differ by less than an eighth. The clocks may show different
+//! times. While voters change, a promotion needs majorities of both sets, until no master relies on the
+//! former one.
+//!
+//! For the same reason it does not matter why an election began. When the voters take a living master for
+//! dead, its clients have to wait for a moment, but there is never a second master.
+//!
+//! A change of voters interrupts no master. Leases that the former voters granted stay valid until they run
+//! out, and meanwhile the master asks the new voters. The former voters therefore count until all such leases
+//! have run out.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use holdfast_ids::{Epoch, NodeId, SLOT_COUNT, ShardId};
+
+use crate::gossip::failure_detector::Detector;
+use crate::gossip::message::Header;
+use crate::gossip::node_table::NodeTable;
+use crate::gossip::view::DownReason;
+use crate::registry::Registry;
+use crate::registry::change::Change;
+use crate::registry::shard_config::Pending;
+
+/// Until when a majority of the voters lets this node serve as master; 0: not at all.
+fn until_ms(detector: &Detector<'_>, table: &NodeTable) -> u64 {
+    let registry = detector.registry;
+    if !registry.nodes.contains_key(&detector.me) || registry.voters.is_empty() {
+        return 0;
+    }
+    // A voter grants itself a lease while it knows of no election. Once it knows of one, it stops serving.
+    let grant_of = |voter: &NodeId| {
+        if *voter == detector.me {
+            Some(detector.now_ms)
+        } else {
+            table.get(*voter).and_then(|peer| peer.lease_since_ms)
+        }
+    };
+    let mut grants: Vec<u64> = registry.voters.iter().filter_map(grant_of).collect();
+    grants.sort_unstable_by(|one, other| other.cmp(one));
+    let decisive = grants.get(registry.majority() - 1);
+    decisive.map_or(0, |sent_ms| sent_ms + detector.lease_ms())
+}
+
+/// Whether a voter with `registry` grants a lease to the sender of the header `asking`. It grants none to a
+/// master that is being replaced, nor to one that was replaced and does not know it yet. It also grants none
+/// to a replica that knows less about its shard than the voter: such a replica may next learn that it was
+/// made master, and only later that it has been replaced since.
+pub fn may_grant(registry: &Registry, asking: &Header) -> bool {
+    let Some((_, register)) = registry.shard_of(asking.sender) else { return false };
+    let is_master = register.master == asking.sender;
+    if asking.registry_version < registry.voters_version {
+        // The sender may count on voters that were replaced.
+        return false;
+    }
+    if is_master && matches!(register.pending, Some(Pending::Election { .. })) {
+        return false;
+    }
+    asking.epoch > register.epoch || (asking.epoch == register.epoch && asking.is_master == is_master)
+}
+
+/// What the metadata leader knows about the voters that withhold the lease of a master that is being
+/// replaced.
+#[derive(Clone, Debug, Default)]
+pub struct WithheldLeases {
+    /// By shard: the election's epoch, and when each voter last granted a lease, by the leader's clock.
+    by_shard: BTreeMap<ShardId, (Epoch, BTreeMap<NodeId, u64>)>,
+}
+
+impl WithheldLeases {
+    /// Notes that `voter` grants the shard's old master no more leases and granted the last one `idle_ms`
+    /// ago.
+    pub fn note(&mut self, shard: ShardId, epoch: Epoch, voter: NodeId, idle_ms: u64, now_ms: u64) {
+        let (of, voters) = self.by_shard.entry(shard).or_default();
+        if *of < epoch {
+            (*of, *voters) = (epoch, BTreeMap::new());
+        }
+        if *of == epoch {
+            voters.insert(voter, now_ms.saturating_sub(idle_ms));
+        }
+    }
+
+    /// From when on no master can hold the shard's lease under an epoch below `epoch`; `None` while too few
+    /// voters withhold it.
+    pub fn expires_at_ms(&self, detector: &Detector<'_>, shard: ShardId, epoch: Epoch) -> Option<u64> {
+        let (_, withholding) = self.by_shard.get(&shard).filter(|(of, _)| *of == epoch)?;
+        let expires_at_ms = |voters: &BTreeSet<NodeId>| {
+            let mut granted: Vec<u64> = voters.iter().filter_map(|id| withholding.get(id).copied()).collect();
+            granted.sort_unstable();
+            // A majority of the voters has granted nothing since then.
+            granted.get(voters.len() / 2).map(|granted_ms| granted_ms + detector.lease_expired_after_ms() + 1)
+        };
+        let Registry { voters, former_voters, .. } = detector.registry;
+        let now_voting_ms = expires_at_ms(voters)?;
+        if former_voters.is_empty() {
+            Some(now_voting_ms)
+        } else {
+            expires_at_ms(former_voters).map(|ms| ms.max(now_voting_ms))
+        }
+    }
+
+    /// Forgets elections that have ended.
+    pub fn keep_only(&mut self, registry: &Registry) {
+        self.by_shard.retain(|shard, (epoch, _)| {
+            let pending = registry.shards.get(shard).and_then(|register| register.pending);
+            pending.is_some_and(|pending| pending.epoch() == *epoch)
+        });
+    }
+}
+
+/// Ends a change of voters, in two steps. First, enough members have to know the new voters. Then the former
+/// ones grant nothing to a master that does not know them: either a majority of the former voters refuses it,
+/// or there is no such master. That is recorded in the registry, so that it stays known when these members
+/// fail. Then every lease that the former voters have granted has to run out. A master that learns of the
+/// change goes on with such a lease.
+#[derive(Clone, Debug, Default)]
+pub struct VoterChange {
+    /// Since when this node knows that the voters of this version are confirmed.
+    confirmed: Option<(u64, u64)>,
+}
+
+impl VoterChange {
+    /// The next step, if it is time for it. The metadata leader has to ask repeatedly. `voting` are Raft's
+    /// own voters. The former voters count until Raft has followed, so that there are never more than two
+    /// sets of voters.
+    pub fn next_step(
+        &mut self,
+        detector: &Detector<'_>,
+        table: &NodeTable,
+        voting: &BTreeSet<NodeId>,
+    ) -> Option<Change> {
+        let Registry { former_voters, voters_version, .. } = detector.registry;
+        let voters_version = *voters_version;
+        if !detector.registry.group_may_follow() {
+            let knows = |node: &NodeId| {
+                let known_version = || Some(table.get(*node)?.header.as_ref()?.registry_version);
+                *node == detector.me || known_version() >= Some(voters_version)
+            };
+            let most_know = former_voters.iter().filter(|node| knows(node)).count() > former_voters.len() / 2;
+            let is_known = most_know || detector.registry.nodes.keys().all(knows);
+            return is_known.then_some(Change::ConfirmVoters { voters_version });
+        }
+        if former_voters.is_empty() {
+            return None;
+        }
+        let known = self.confirmed.filter(|(of, _)| *of == voters_version);
+        let since_ms = known.map_or(detector.now_ms, |(_, since_ms)| since_ms);
+        self.confirmed = Some((voters_version, since_ms));
+        let is_over = detector.now_ms.saturating_sub(since_ms) > detector.lease_expired_after_ms();
+        (is_over && *voting == detector.registry.voters)
+            .then_some(Change::RetireFormerVoters { voters_version })
+    }
+}
+
+/// Whether this node may serve. `caught_up` says that its registry has been as new as the voters' since it
+/// was last in a minority.
+#[derive(Clone, Debug, Default)]
+pub struct Lease {
+    caught_up: bool,
+    /// Until when leases from former voters let this node serve.
+    carried_until_ms: u64,
+    /// Since when this node has been the master of slots, which needs a lease.
+    needed_since_ms: Option<u64>,
+}
+
+impl Lease {
+    /// Until when this node may serve as master.
+    pub fn until_ms(&self, detector: &Detector<'_>, table: &NodeTable) -> u64 {
+        until_ms(detector, table).max(self.carried_until_ms)
+    }
+
+    /// Keeps the lease from the former voters when the voters change. `detector` must have the registry from
+    /// before the change, and no new voter may have been asked yet.
+    pub fn carry(&mut self, detector: &Detector<'_>, table: &NodeTable) {
+        self.carried_until_ms = self.until_ms(detector, table);
+    }
+
+    /// The time without a lease counts from now: this node could not have had one so far.
+    pub fn wait_anew(&mut self) {
+        self.needed_since_ms = None;
+    }
+
+    /// Why this node may serve nothing now; `None` when it may serve.
+    pub fn down_reason(
+        &mut self,
+        detector: &Detector<'_>,
+        table: &NodeTable,
+        full_coverage: bool,
+    ) -> Option<DownReason> {
+        let registry = detector.registry;
+        if !registry.nodes.contains_key(&detector.me) {
+            self.caught_up = false;
+            return Some(DownReason::NotJoined);
+        }
+        if !detector.has_majority(table) && detector.now_ms >= self.carried_until_ms {
+            self.caught_up = false;
+            return Some(DownReason::Minority);
+        }
+        let newest = detector
+            .voters_answering(table)
+            .filter_map(|peer| Some(peer.header.as_ref()?.registry_version))
+            .max();
+        self.caught_up |= newest.is_none_or(|version| registry.version >= version);
+        if !self.caught_up {
+            return Some(DownReason::CatchingUp);
+        }
+        if self.has_lapsed_for_long(detector, table) {
+            return Some(DownReason::NoLease);
+        }
+        if !full_coverage {
+            return None;
+        }
+        if registry.slots.assigned() < usize::from(SLOT_COUNT) {
+            return Some(DownReason::SlotUnassigned);
+        }
+        let is_lost =
+            |node| table.get(node).is_some_and(|peer| peer.is_lost(detector.now_ms, detector.timeout_ms));
+        let failed = registry
+            .slots
+            .ranges()
+            .iter()
+            .any(|(_, shard)| registry.shards.get(shard).is_none_or(|register| is_lost(register.master)));
+        failed.then_some(DownReason::SlotFailed)
+    }
+
+    /// Whether this node has been the master of slots without a lease for as long as a lease lasts. Until
+    /// then commands wait, because the lease usually comes back after a moment in which this machine or the
+    /// voters were busy.
+    fn has_lapsed_for_long(&mut self, detector: &Detector<'_>, table: &NodeTable) -> bool {
+        if !detector.registry.serves_slots(detector.me) {
+            self.needed_since_ms = None;
+            return false;
+        }
+        let needed_since_ms = *self.needed_since_ms.get_or_insert(detector.now_ms);
+        let lapsed_ms = self.until_ms(detector, table).max(needed_since_ms);
+        detector.now_ms.saturating_sub(lapsed_ms) >= detector.lease_ms()
+    }
+}

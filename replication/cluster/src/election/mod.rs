@@ -1,0 +1,12 @@
+//! Decides which member leads a shard, and when it may serve. Modules in layer order, lowest first.
+
+/// Decides whether this node may serve now.
+pub mod lease;
+/// Whether a master may begin to lead, or an election has to come first.
+pub mod may_begin;
+/// Elections: which members may win, and which one is the freshest.
+pub mod promotion;
+/// Planned failover without loss.
+pub mod handover;
+/// `cluster-rebalance-masters`: spreads masters evenly over the machines again.
+pub(crate) mod rebalance;

@@ -1,0 +1,290 @@
+//! Elections: which members may win, which one is the freshest, and when enough members have answered. Pure:
+//! what is known about the members goes in, a decision comes out. The member with the highest (epoch, LSN)
+//! reported after the fence wins, never merely the one that answered first.
+
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use holdfast_ids::{Epoch, NodeId, ShardId};
+
+use crate::gossip::message::LogReport;
+use crate::gossip::view::Health;
+use crate::in_sync::WriteAck;
+use crate::registry::shard_config::ShardRegister;
+
+/// How long the metadata leader waits for answers at most; half the node timeout if that is less.
+const COLLECT_MS_MAX: u64 = 500;
+/// How long a forced election waits for its candidate. After that any member may win.
+const CANDIDATE_WAIT_MS_MAX: u64 = 5000;
+/// Redis's repl-ping-replica-period, part of the replica validity rule.
+const REPLICA_PING_PERIOD_MS: u64 = 10_000;
+
+/// The configuration that an election depends on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Rules {
+    /// `cluster-node-timeout`.
+    pub timeout_ms: u64,
+    /// `cluster-replica-validity-factor`; with 0 any replica may win.
+    pub validity_factor: u64,
+}
+
+impl Rules {
+    /// How long a replica's stream may have been down at most when its master fell silent.
+    fn staleness_ms_max(&self) -> u64 {
+        match self.validity_factor {
+            0 => u64::MAX,
+            factor => self.timeout_ms.saturating_mul(factor).saturating_add(REPLICA_PING_PERIOD_MS),
+        }
+    }
+
+    fn collect_ms_max(&self) -> u64 {
+        (self.timeout_ms / 2).min(COLLECT_MS_MAX)
+    }
+}
+
+/// The election as the register has it, and how long the metadata leader has been watching it.
+#[derive(Clone, Copy, Debug)]
+pub struct Election<'a> {
+    /// The shard.
+    pub shard: ShardId,
+    /// Its register.
+    pub register: &'a ShardRegister,
+    /// The epoch the winner will have.
+    pub epoch: Epoch,
+    /// The only node that may win; `None`: any member.
+    pub candidate: Option<NodeId>,
+    /// How long this metadata leader has been watching the election.
+    pub watched_ms: u64,
+    /// A majority of the voters grants the old master no more leases, and those granted before have run out.
+    pub lease_expired: bool,
+}
+
+/// What the metadata leader knows about a member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MemberState {
+    /// The member.
+    pub node: NodeId,
+    /// Its health as the leader sees it.
+    pub health: Health,
+    /// It was heard within the node timeout, and its host has refused no connection since it last answered. A
+    /// voter may have heard it in the leader's place.
+    pub heard: bool,
+    /// `cluster-replica-no-failover yes`.
+    pub no_failover: bool,
+    /// Where its log stands, as it last reported.
+    pub positions: Option<LogReport>,
+}
+
+/// What to do about an election now.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Decision {
+    /// Wait for more answers.
+    Wait,
+    /// Promote this member.
+    Promote(NodeId),
+    /// Promote this member, which may lack acknowledged writes (`unclean-failover yes`, or an operator has
+    /// accepted that).
+    PromoteUnclean(NodeId),
+    /// The candidate of a forced election does not answer or may not win: begin a new election, open to all
+    /// members.
+    Reopen,
+}
+
+impl Election<'_> {
+    /// Decides what to do now. While no member may win, the election waits, for as long as it takes.
+    pub fn decide(&self, rules: &Rules, members: &[MemberState]) -> Decision {
+        match self.choose(rules, members) {
+            Decision::Promote(winner) | Decision::PromoteUnclean(winner)
+                if !self.only_winner_serves(members, winner) =>
+            {
+                Decision::Wait
+            }
+            decision @ (Decision::Promote(winner) | Decision::PromoteUnclean(winner))
+                if self.register.write_ack == WriteAck::InSync =>
+            {
+                let is_safe = self.leaves_second_member(decision) || self.winner_is_durable(members, winner);
+                if is_safe { decision } else { Decision::Wait }
+            }
+            decision => decision,
+        }
+    }
+
+    /// Whether the in-sync set has a member besides the winner after this promotion.
+    fn leaves_second_member(&self, decision: Decision) -> bool {
+        let in_sync = &self.register.in_sync;
+        match decision {
+            Decision::Promote(winner) if winner == self.register.master => in_sync.len() > 1,
+            Decision::Promote(winner) => {
+                in_sync.iter().any(|node| *node != winner && *node != self.register.master)
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether the winner has its whole log on its disk. That is needed when it will be alone in the in-sync
+    /// set: after a power cut no other member could restore what it lost. Members sync their logs when an
+    /// election fences them.
+    fn winner_is_durable(&self, members: &[MemberState], winner: NodeId) -> bool {
+        let positions = members.iter().find(|s| s.node == winner).and_then(|s| s.positions);
+        positions.is_some_and(|positions| positions.durable_lsn >= positions.written.lsn)
+    }
+
+    /// Whether no node but the winner serves from now on. That is so when the old master's lease has run out,
+    /// when the old master has reported the election's fence (it raises its fence after it has stopped
+    /// serving), or when it is the winner itself.
+    fn only_winner_serves(&self, members: &[MemberState], winner: NodeId) -> bool {
+        let master = self.register.master;
+        let knows = |s: &MemberState| s.node == master && self.reported(s).is_some();
+        winner == master || self.lease_expired || members.iter().any(knows)
+    }
+
+    fn choose(&self, rules: &Rules, members: &[MemberState]) -> Decision {
+        if let Some(candidate) = self.candidate {
+            return self.decide_forced(members, candidate);
+        }
+        // A suspected member may be back in a moment and may be the freshest. Only failed members are not
+        // waited for.
+        let all_answered =
+            members.iter().filter(|s| s.health != Health::Failed).all(|s| self.answer(s).is_some());
+        if !all_answered && self.watched_ms < rules.collect_ms_max() {
+            return Decision::Wait;
+        }
+        let leaders: Vec<(&MemberState, LogReport)> = members
+            .iter()
+            .filter_map(|s| Some((s, self.answer(s)?)))
+            .filter(|(s, positions)| self.may_lead(rules, s, positions))
+            .collect();
+        let is_safe = |(s, _): &&(&MemberState, LogReport)| self.keeps_write_ack(s.node);
+        let mut eligible: Vec<_> = leaders.iter().filter(is_safe).copied().collect();
+        if self.register.write_ack == WriteAck::InSync {
+            if eligible.iter().any(|(_, positions)| positions.trusted) {
+                eligible.retain(|(_, positions)| positions.trusted);
+            } else if !self.has_every_write(members) {
+                eligible.clear();
+            } else if let Some(other) = self.only_holder_of_writes(members, &eligible) {
+                return Decision::Promote(other);
+            }
+        }
+        if let Some(winner) = self.freshest(&eligible) {
+            return Decision::Promote(winner);
+        }
+        match self.freshest(&leaders) {
+            Some(winner) if self.register.unclean_failover && self.in_sync_set_is_lost(members) => {
+                Decision::PromoteUnclean(winner)
+            }
+            _ => Decision::Wait,
+        }
+    }
+
+    /// Whether the freshest in-sync member that has answered has every acknowledged write that is left. If
+    /// the log of one of them is trusted, it has all of these writes, and the election does not wait for
+    /// failed members. Otherwise each member may have lost the end of its log, and the election waits for all
+    /// of them.
+    fn has_every_write(&self, members: &[MemberState]) -> bool {
+        let is_trusted = |s: &MemberState| self.answer(s).is_some_and(|at| at.trusted);
+        self.all_in_sync(members, |s| self.answer(s).is_some())
+            || self.in_sync(members).any(is_trusted)
+                && self.all_in_sync(members, |s| s.health == Health::Failed || self.reported(s).is_some())
+    }
+
+    /// The in-sync member that has more of the log than all that may lead. It wins although it must not lead
+    /// (`cluster-replica-no-failover`): without it, acknowledged writes would be lost. `None` while those
+    /// that may lead are only away, because then the shard waits for them: at least one has to be back and
+    /// have lost something.
+    fn only_holder_of_writes(
+        &self,
+        members: &[MemberState],
+        may_lead: &[(&MemberState, LogReport)],
+    ) -> Option<NodeId> {
+        let has_lost = |s: &MemberState| self.reported(s).is_some_and(|at| !at.whole || !at.trusted);
+        if !self.in_sync(members).any(|s| !self.is_barred(s) && has_lost(s)) {
+            return None;
+        }
+        let known = may_lead.iter().map(|(_, at)| at.written).max();
+        let fresher: Vec<_> = self
+            .in_sync(members)
+            .filter_map(|s| Some((s, self.answer(s)?)))
+            .filter(|(_, positions)| Some(positions.written) > known)
+            .collect();
+        self.freshest(&fresher)
+    }
+
+    fn in_sync<'m>(&self, members: &'m [MemberState]) -> impl Iterator<Item = &'m MemberState> {
+        members.iter().filter(move |s| self.register.in_sync.contains(&s.node))
+    }
+
+    fn all_in_sync(&self, members: &[MemberState], is: impl Fn(&MemberState) -> bool) -> bool {
+        self.register.in_sync.iter().all(|node| members.iter().any(|s| s.node == *node && is(s)))
+    }
+
+    fn freshest(&self, of: &[(&MemberState, LogReport)]) -> Option<NodeId> {
+        let is_new = |node: NodeId| node != self.register.master;
+        let rank = |(s, at): &&(&MemberState, LogReport)| (Reverse(at.freshness()), is_new(s.node), s.node);
+        of.iter().min_by_key(rank).map(|(winner, _)| winner.node)
+    }
+
+    /// Whether the whole in-sync set is lost: each member has failed, or has reported that its data or the
+    /// end of its log are gone. A member that is only late, or that may not lead, is not lost.
+    fn in_sync_set_is_lost(&self, members: &[MemberState]) -> bool {
+        self.all_in_sync(members, |s| self.is_lost(s))
+    }
+
+    fn is_lost(&self, member: &MemberState) -> bool {
+        match self.answer(member) {
+            Some(positions) => !positions.trusted,
+            None => member.health == Health::Failed || self.reported(member).is_some_and(|at| !at.whole),
+        }
+    }
+
+    fn decide_forced(&self, members: &[MemberState], candidate: NodeId) -> Decision {
+        let member = members.iter().find(|s| s.node == candidate);
+        let is_sure = |at: LogReport| at.trusted || self.register.write_ack == WriteAck::Local;
+        let wins = |s: &MemberState| self.answer(s).is_some_and(is_sure) && self.keeps_write_ack(candidate);
+        // Its data need not even be complete: the operator has said that there is nothing better.
+        let wins_with_loss = |s: &MemberState| {
+            self.register.loss_is_accepted()
+                && self.reported(s).is_some_and(|at| at.can_write)
+                && self.all_in_sync(members, |other| other.node == candidate || self.is_lost(other))
+        };
+        match member {
+            Some(member) if wins(member) => Decision::Promote(candidate),
+            Some(member) if wins_with_loss(member) => Decision::PromoteUnclean(candidate),
+            // A master that waits for an operator counts as failed until it leads, although it is heard.
+            Some(s) if (s.health != Health::Failed || s.heard) && self.watched_ms < CANDIDATE_WAIT_MS_MAX => {
+                Decision::Wait
+            }
+            _ => Decision::Reopen,
+        }
+    }
+
+    /// What the member has reported about this shard's log after the fence. That is newer than the election,
+    /// so an older suspicion or FAIL of the member does not matter.
+    fn reported(&self, member: &MemberState) -> Option<LogReport> {
+        member.positions.filter(|at| member.heard && at.shard == self.shard && at.fence >= self.epoch)
+    }
+
+    /// The member's positions if they count as an answer: it has the whole data and a log that accepts
+    /// records.
+    fn answer(&self, member: &MemberState) -> Option<LogReport> {
+        self.reported(member).filter(|positions| positions.whole && positions.can_write)
+    }
+
+    fn may_lead(&self, rules: &Rules, member: &MemberState, positions: &LogReport) -> bool {
+        let is_master = member.node == self.register.master;
+        !self.is_barred(member) && (is_master || positions.stream_down_ms <= rules.staleness_ms_max())
+    }
+
+    /// Whether the member must not lead (`cluster-replica-no-failover`). That does not apply to the master.
+    fn is_barred(&self, member: &MemberState) -> bool {
+        member.no_failover && member.node != self.register.master
+    }
+
+    /// Whether promoting this member breaks no promise of `write-ack`. Under `in-sync` only members of the
+    /// set are sure to have every acknowledged write.
+    fn keeps_write_ack(&self, node: NodeId) -> bool {
+        self.register.write_ack == WriteAck::Local || self.register.in_sync.contains(&node)
+    }
+}
+
+#[cfg(test)]
+mod tests;

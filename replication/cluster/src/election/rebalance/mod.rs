@@ -1,0 +1,175 @@
+//! `cluster-rebalance-masters`: when a machine is back and its nodes are in sync, masters move until they are
+//! spread evenly over the machines again (`cluster-zone`, by default the address). Pure; the metadata leader
+//! proposes the result, and the handover is the one of CLUSTER FAILOVER. No data is copied: each shard stays
+//! on the machines that it is on.
+//!
+//! Masters never move back and forth. Each handover brings a master from a machine to one with at least two
+//! fewer, or makes room for that on the way. No handover begins before the whole cluster has been well and
+//! unchanged for a while. After a failed one it must be so for twice as long, and also when a new master
+//! fails soon: on a machine that comes and goes, each failure costs its clients a failover.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::vec::Vec;
+
+use holdfast_ids::{NodeId, ShardId, Zone};
+
+use crate::registry::Registry;
+use crate::registry::change::Change;
+
+/// For how many node timeouts the cluster has to be well and unchanged before a handover begins.
+pub const CALM_TIMEOUTS: u64 = 3;
+/// Each failed handover doubles that time, but at most this many times.
+const DOUBLINGS_MAX: u32 = 6;
+
+/// A master that was brought back has to be well for this time, before its machine counts as sound again.
+const SOUND_MS: u64 = 600_000;
+
+/// What the metadata leader remembers from one call to the next.
+#[derive(Clone, Debug, Default)]
+pub struct Rebalance {
+    /// The registry's version at the last call, and since when the cluster has been well and unchanged.
+    calm: Option<(u64, u64)>,
+    /// The handover that was begun last.
+    begun: Option<Move>,
+    /// The last master that a handover has brought, and since when it leads.
+    brought: Option<(NodeId, u64)>,
+    failures: u32,
+}
+
+/// A replica that is to become master.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Move {
+    /// The shard.
+    pub shard: ShardId,
+    /// The replica that takes over.
+    pub to: NodeId,
+}
+
+impl Rebalance {
+    /// The handover to propose now, if any. `is_healthy` tells whether a node is healthy and under no
+    /// suspicion.
+    pub fn step(
+        &mut self,
+        registry: &Registry,
+        is_healthy: impl Fn(NodeId) -> bool,
+        now_ms: u64,
+        timeout_ms: u64,
+    ) -> Option<Change> {
+        self.watch_new_master(&is_healthy, now_ms);
+        if !may_move(registry, is_healthy) {
+            self.calm = None;
+            return None;
+        }
+        let since_ms = match self.calm {
+            Some((version, since_ms)) if version == registry.version => since_ms,
+            _ => {
+                self.note_outcome(registry, now_ms);
+                self.calm = Some((registry.version, now_ms));
+                now_ms
+            }
+        };
+        let calm_ms = (CALM_TIMEOUTS * timeout_ms) << self.failures;
+        if now_ms.saturating_sub(since_ms) < calm_ms {
+            return None;
+        }
+        let next = next_move(registry)?;
+        let expected = registry.shards.get(&next.shard)?.expected();
+        self.begun = Some(next);
+        // If the proposal gets lost, the cluster has to be well for the whole time again before the next one.
+        self.calm = Some((registry.version, now_ms));
+        Some(Change::BeginHandover { shard: next.shard, expected, to: next.to })
+    }
+
+    fn note_outcome(&mut self, registry: &Registry, now_ms: u64) {
+        let Some(Move { shard, to }) = self.begun.take() else { return };
+        match registry.shards.get(&shard).is_some_and(|register| register.master == to) {
+            true => self.brought = Some((to, now_ms)),
+            false => self.note_failure(),
+        }
+    }
+
+    fn watch_new_master(&mut self, is_healthy: impl Fn(NodeId) -> bool, now_ms: u64) {
+        let Some((master, since_ms)) = self.brought else { return };
+        if !is_healthy(master) {
+            self.brought = None;
+            self.note_failure();
+        } else if now_ms.saturating_sub(since_ms) >= SOUND_MS {
+            (self.brought, self.failures) = (None, 0);
+        }
+    }
+
+    fn note_failure(&mut self) {
+        self.failures = (self.failures + 1).min(DOUBLINGS_MAX);
+    }
+}
+
+/// Whether masters or slots may move: all nodes are well, all replicas are in sync, and no election or
+/// handover is under way.
+pub fn may_move(registry: &Registry, is_healthy: impl Fn(NodeId) -> bool) -> bool {
+    registry.nodes.values().all(|node| !node.zone.0.is_empty() && is_healthy(node.id))
+        && registry.shards.values().all(|register| {
+            register.pending.is_none() && register.members().all(|member| register.in_sync.contains(&member))
+        })
+}
+
+/// The next handover on the way to an even spread; `None` when no handover makes the spread more even.
+///
+/// Two machines are connected when one has the master of a shard and the other has a replica of it. The
+/// search finds the shortest path from a machine to one with at least two masters fewer. The last step of
+/// that path is done first, so that no machine gets more masters than it has to hold.
+pub fn next_move(registry: &Registry) -> Option<Move> {
+    let zone_of = |node: NodeId| registry.nodes.get(&node).map(|record| &record.zone);
+    let mut masters: BTreeMap<&Zone, usize> = registry.nodes.values().map(|node| (&node.zone, 0)).collect();
+    let mut steps: BTreeMap<&Zone, Vec<(&Zone, Move)>> = BTreeMap::new();
+    for (&shard, register) in registry.shards.iter().filter(|(shard, _)| registry.slots.owns_any(**shard)) {
+        let from = zone_of(register.master)?;
+        *masters.entry(from).or_default() += 1;
+        for &to in &register.replicas {
+            let may_lead = registry.nodes.get(&to).is_some_and(|record| !record.no_failover);
+            match zone_of(to).filter(|zone| may_lead && *zone != from) {
+                Some(zone) => steps.entry(from).or_default().push((zone, Move { shard, to })),
+                None => continue,
+            }
+        }
+    }
+    let paths = masters.iter().filter_map(|(&from, &count)| shortest_path(from, count, &masters, &steps));
+    paths.min_by_key(|path| (path.length, core::cmp::Reverse(path.gain))).map(|path| path.last)
+}
+
+struct Path {
+    length: usize,
+    gain: usize,
+    last: Move,
+}
+
+/// The shortest path from the machine `from`, which has `count` masters, to a machine with at least two
+/// fewer. Among the nearest of those it leads to the one with the fewest masters.
+fn shortest_path(
+    from: &Zone,
+    count: usize,
+    masters: &BTreeMap<&Zone, usize>,
+    steps: &BTreeMap<&Zone, Vec<(&Zone, Move)>>,
+) -> Option<Path> {
+    let mut seen = BTreeSet::from([from]);
+    let mut queue = VecDeque::from([(from, 0)]);
+    let mut best: Option<Path> = None;
+    while let Some((zone, length)) = queue.pop_front() {
+        if best.as_ref().is_some_and(|best| best.length <= length) {
+            break;
+        }
+        for &(next, last) in steps.get(zone).into_iter().flatten() {
+            if !seen.insert(next) {
+                continue;
+            }
+            queue.push_back((next, length + 1));
+            let gain = count.saturating_sub(masters.get(next).copied().unwrap_or(0));
+            if gain >= 2 && best.as_ref().is_none_or(|best| best.gain < gain) {
+                best = Some(Path { length: length + 1, gain, last });
+            }
+        }
+    }
+    best
+}
+
+#[cfg(test)]
+mod tests;

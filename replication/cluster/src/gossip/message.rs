@@ -1,0 +1,306 @@
+//! The messages that nodes exchange over the gossip connections, as plain data. `replication/net/src/wire`
+//! encodes them. Times are ages in milliseconds, never clock readings, so that the nodes' clocks need not
+//! agree.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use holdfast_ids::{ClusterId, Epoch, Incarnation, LogPoint, Lsn, NodeId, ShardId, SlotRange};
+
+use crate::registry::change::NodeRecord;
+
+/// Where a node's log of its shard stands. The driver reports this node's positions; other nodes' positions
+/// come with every message.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct LogReport {
+    /// The shard whose log this is. Positions are ignored when the registry has the node in another shard.
+    pub shard: ShardId,
+    /// The node refuses frames of epochs below this one. So the fence tells whether positions were reported
+    /// before or after an election began.
+    pub fence: Epoch,
+    /// The log's end as handed to the kernel, and the epoch of its last record.
+    pub written: LogPoint,
+    /// The end of what is known to be synced to the disk.
+    pub durable_lsn: Lsn,
+    /// The end of what has been applied, which is what readers see.
+    pub applied_lsn: Lsn,
+    /// The log and the images together hold the shard's whole data: no full copy is half done. A node without
+    /// the whole data is never promoted.
+    pub whole: bool,
+    /// The data are not whole only because they are of an earlier time. So the log's end says how new they
+    /// are.
+    pub outdated: bool,
+    /// Its slot images are damaged or outdated, and not in memory. Only the node itself knows this: messages
+    /// do not carry it.
+    pub damaged: bool,
+    /// The log is sure to have everything that this node ever acknowledged: it lost no tail in a restart, and
+    /// was not thrown away to be copied anew. Otherwise it may lack acknowledged writes.
+    pub trusted: bool,
+    /// On a replica: how long its log stream from the master has been down. 0 while it is up, and on a
+    /// master.
+    pub stream_down_ms: u64,
+    /// The node could lead: its log accepts records, no thread that serves clients hangs, and most voters
+    /// answer it. Otherwise it wins no election.
+    pub can_write: bool,
+}
+
+/// How far a node's log was on its disk, as another node has heard it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct SyncedLog {
+    /// The shard whose log it was.
+    pub shard: ShardId,
+    /// The end of the synced part, with the epoch of the whole log. That epoch's first record may not have
+    /// been synced.
+    pub end: LogPoint,
+}
+
+impl LogReport {
+    /// How far this log is on its disk; `None` when the data are not whole.
+    pub fn synced(&self) -> Option<SyncedLog> {
+        let end = LogPoint { lsn: self.durable_lsn.min(self.written.lsn), ..self.written };
+        self.whole.then_some(SyncedLog { shard: self.shard, end })
+    }
+
+    /// Whether this log lacks a part of what was on its node's disk. No power cut takes that, so the
+    /// directory is of an earlier time.
+    pub fn lacks(&self, synced: SyncedLog) -> bool {
+        self.shard == synced.shard
+            && self.written.epoch <= synced.end.epoch
+            && self.written.lsn < synced.end.lsn
+    }
+
+    /// How fresh this member's data are, for comparisons: where its log ends, and among equals how much of
+    /// the log it has applied. A member that has applied more can lead sooner.
+    pub fn freshness(&self) -> (LogPoint, Lsn) {
+        // What is applied may be ahead of what is written.
+        (self.written, self.applied_lsn.min(self.written.lsn))
+    }
+}
+
+/// Where the bus of a member was found.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Whereabouts {
+    /// The member.
+    pub node: NodeId,
+    /// Its IP address. The sender of a message may also give a name, or nothing, for itself.
+    pub ip: String,
+    /// The port of its bus.
+    pub bus_port: u16,
+}
+
+/// The part that all messages have: the sender and what it knows.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Header {
+    /// The sender's cluster. Messages of another cluster are dropped, except those about joining.
+    pub cluster: ClusterId,
+    /// The sender.
+    pub sender: NodeId,
+    /// The number of the sender's present start.
+    pub incarnation: Incarnation,
+    /// Version of the sender's registry ([`crate::Registry::version`]).
+    pub registry_version: u64,
+    /// The sender's shard's epoch (Redis's configEpoch).
+    pub epoch: Epoch,
+    /// The highest epoch the sender knows (Redis's currentEpoch).
+    pub current_epoch: Epoch,
+    /// The sender is its shard's master, as far as it knows.
+    pub is_master: bool,
+    /// The sender can vote in the metadata group: its Raft runs, and it is not about to stop.
+    pub can_vote: bool,
+    /// Where the sender's log stands; `None` while the sender does not know it yet.
+    pub positions: Option<LogReport>,
+    /// On a ping: a token that the answer carries back. Only the ping's sender can interpret it.
+    pub ping_token: u64,
+    /// On a pong: the token of the answered ping, when the sender grants the receiver a lease. The lease
+    /// counts from when that ping was sent ([`crate::election::lease`]).
+    pub grants: Option<u64>,
+    /// On a pong: an earlier start of the receiver had its log on its disk up to here, and now it reports
+    /// less.
+    pub remembers: Option<LogPoint>,
+    /// Version of the users that the sender goes by ([`crate::registry::stored_users`]).
+    pub users_version: u64,
+    /// On a pong: the token of the answered ping, when the sender is a voter and knows no newer users than
+    /// the receiver ([`crate::machine::users_lease`]).
+    pub confirms_users: Option<u64>,
+}
+
+/// What a node reports about another one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NodeReport {
+    /// The node.
+    pub node: NodeId,
+    /// Milliseconds since the sender last heard from the node; `u64::MAX` when it never did.
+    pub idle_ms: u64,
+    /// The sender suspects the node (PFAIL) or counts it as failed (FAIL).
+    pub suspected: bool,
+}
+
+/// What a node says about itself when it wants to form one cluster with another node (CLUSTER MEET).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct JoinRequest {
+    /// The sender's record; its shard is the one that the sender founded.
+    pub node: NodeRecord,
+    /// Its shard's epoch.
+    pub epoch: Epoch,
+    /// Its slots.
+    pub claims: Vec<SlotRange>,
+    /// The sender is its cluster's only node and holds no keys, so it can give up its cluster and join
+    /// another one.
+    pub may_join: bool,
+    /// Identifies this meeting. The answer carries it back.
+    pub token: u64,
+}
+
+/// Why a Meet is refused.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MeetRefusal {
+    /// Both nodes have other members, or keys.
+    TwoClusters,
+    /// A living member has the id of the node that asked.
+    IdTaken,
+    /// The refusing node has this `replica-set`, and the other one has not.
+    OtherReplicaSet(Option<String>),
+}
+
+/// The content of a message.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Body {
+    /// Asks whether the receiver is alive, and reports on other nodes. Answered by a [`Body::Pong`].
+    Ping(Vec<NodeReport>),
+    /// Answers a ping, and reports on other nodes.
+    Pong(Vec<NodeReport>),
+    /// A majority of the voters suspects this node (FAIL).
+    Fail {
+        /// The node.
+        node: NodeId,
+    },
+    /// CLUSTER MEET: proposes to form one cluster. The sender joins the receiver's cluster if it can;
+    /// otherwise it asks the receiver to join its own.
+    Meet(JoinRequest),
+    /// The receiver is now a member of the sender's cluster.
+    Welcome {
+        /// The token of the Meet.
+        token: u64,
+        /// Members that the receiver can contact, voters first.
+        seeds: Vec<NodeRecord>,
+    },
+    /// Neither node can join the other's cluster.
+    MeetRefused {
+        /// The token of the Meet.
+        token: u64,
+        /// The reason.
+        why: MeetRefusal,
+    },
+    /// The master holds writes for the handover at this epoch, and its log ends at `end`.
+    HandoverReady {
+        /// The shard.
+        shard: ShardId,
+        /// The handover's epoch.
+        epoch: Epoch,
+        /// The end of the master's log. No write beyond it is acknowledged before the handover ends.
+        end: LogPoint,
+    },
+    /// A voter knows of an election and grants the old master no more leases ([`crate::election::lease`]).
+    LeaseWithheld {
+        /// The shard.
+        shard: ShardId,
+        /// The election's epoch.
+        epoch: Epoch,
+        /// Milliseconds since the voter last granted the old master a lease.
+        idle_ms: u64,
+    },
+    /// Where the sender is, and where it has found members that the registry has at other addresses.
+    Addresses(Vec<Whereabouts>),
+    /// During an election a voter passes on the newest header of a member that the metadata leader does not
+    /// hear.
+    PassedOn(Header),
+}
+
+/// A message between two nodes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Message {
+    /// The sender and what it knows.
+    pub header: Header,
+    /// The content.
+    pub body: Body,
+}
+
+/// The kinds of messages, for counting.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum MessageKind {
+    /// [`Body::Ping`]
+    Ping,
+    /// [`Body::Pong`]
+    Pong,
+    /// [`Body::Meet`], [`Body::Welcome`], [`Body::MeetRefused`]
+    Meet,
+    /// [`Body::Fail`]
+    Fail,
+    /// [`Body::HandoverReady`]
+    Handover,
+    /// [`Body::LeaseWithheld`], [`Body::PassedOn`]
+    Lease,
+    /// [`Body::Addresses`]
+    Addresses,
+}
+
+impl MessageKind {
+    /// All kinds, in the order of [`MessageCounts`].
+    pub const ALL: [Self; 7] =
+        [Self::Ping, Self::Pong, Self::Meet, Self::Fail, Self::Handover, Self::Lease, Self::Addresses];
+
+    /// The name in CLUSTER INFO's `cluster_stats_messages_<name>_sent`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Ping => "ping",
+            Self::Pong => "pong",
+            Self::Meet => "meet",
+            Self::Fail => "fail",
+            Self::Handover => "mfstart",
+            // Redis's most similar message: a voter agrees that a master may be replaced.
+            Self::Lease => "auth-ack",
+            Self::Addresses => "update",
+        }
+    }
+}
+
+impl Body {
+    /// The kind under which the message is counted.
+    pub fn kind(&self) -> MessageKind {
+        match self {
+            Self::Ping(_) => MessageKind::Ping,
+            Self::Pong(_) => MessageKind::Pong,
+            Self::Meet(_) | Self::Welcome { .. } | Self::MeetRefused { .. } => MessageKind::Meet,
+            Self::Fail { .. } => MessageKind::Fail,
+            Self::HandoverReady { .. } => MessageKind::Handover,
+            Self::LeaseWithheld { .. } | Self::PassedOn(_) => MessageKind::Lease,
+            Self::Addresses(_) => MessageKind::Addresses,
+        }
+    }
+}
+
+/// The number of messages of each kind.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct MessageCounts([u64; MessageKind::ALL.len()]);
+
+impl MessageCounts {
+    /// Counts one message.
+    pub fn count(&mut self, kind: MessageKind) {
+        self.0[kind as usize] += 1;
+    }
+
+    /// How many messages of this kind were counted.
+    pub fn of(&self, kind: MessageKind) -> u64 {
+        self.0[kind as usize]
+    }
+
+    /// The counts above zero, with the names that CLUSTER INFO shows.
+    pub fn by_name(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+        MessageKind::ALL.into_iter().map(|kind| (kind.name(), self.of(kind))).filter(|(_, count)| *count > 0)
+    }
+
+    /// How many messages of all kinds were counted.
+    pub fn total(&self) -> u64 {
+        self.0.iter().sum()
+    }
+}

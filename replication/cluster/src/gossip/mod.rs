@@ -1,0 +1,15 @@
+//! Gossip: nodes ping each other, report what they know, and suspect nodes that are silent. Gossip only
+//! suspects; the registry decides. Modules in layer order, lowest first.
+
+/// The messages between nodes, as plain data.
+pub mod message;
+/// The data behind CLUSTER NODES/SLOTS/SHARDS/INFO, and the routing of a slot's commands.
+pub mod view;
+/// Random numbers from a seed.
+pub mod random;
+/// When each other member was last heard, and what it reported.
+pub mod node_table;
+/// PFAIL, reports and how long they count, FAIL by a majority of voters, and how these are cleared.
+pub mod failure_detector;
+/// Which nodes to ping now, and what to tell them about others.
+pub(crate) mod pings;

@@ -1,0 +1,223 @@
+//! How far members have acknowledged the log, why a replica is out of the in-sync set, and when to ask for a
+//! smaller or larger set. Pure functions of what members reported; `in_sync_keeper` has the state of a master
+//! that uses them.
+
+/// A master's part in keeping the in-sync set: the committed LSN, and which changes of the set it asks for.
+pub mod keeper;
+/// Whether a replica lags, and whether it is steady enough to join the in-sync set.
+pub mod steadiness;
+
+use alloc::collections::BTreeSet;
+
+use holdfast_ids::{Cause, Lsn, NodeId};
+
+/// When a write is acknowledged (`write-ack`).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub enum WriteAck {
+    /// When the master has it, as in Redis.
+    #[default]
+    Local,
+    /// When every member of the in-sync set has it.
+    InSync,
+}
+
+/// The ends of a member's log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Ack {
+    /// The end of what was handed to the kernel.
+    pub written_lsn: Lsn,
+    /// The end of what was synced to the disk.
+    pub durable_lsn: Lsn,
+}
+
+impl Ack {
+    /// The end that counts: the synced one when `durable`, else the written one.
+    pub fn at(&self, durable: bool) -> Lsn {
+        if durable { self.durable_lsn } else { self.written_lsn }
+    }
+}
+
+/// A replica as its master sees it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Follower {
+    /// The replica.
+    pub node: NodeId,
+    /// For how long it has owed an acknowledgement of records that the master has written; `u64::MAX` when it
+    /// leaves or has been away for too long.
+    pub lag_ms: u64,
+    /// It could be promoted, has been streaming for a while, and made up for its last backlog in time.
+    pub is_steady: bool,
+    /// Up to where it has acknowledged the log in the master's present epoch.
+    pub acked_lsn: Lsn,
+}
+
+/// Why a replica is out of the in-sync set, or about to leave it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OutOfSyncReason {
+    /// It left by itself, because it stopped.
+    Left,
+    /// It has no connection to the master.
+    LinkDown,
+    /// It receives a full copy.
+    Copying,
+    /// Its disk accepts nothing more, or syncs too slowly (`appendfsync always`).
+    Disk,
+    /// It is connected and has sent nothing since it was sent the records it owes an acknowledgement for. It
+    /// is paused, or its disk or the network hangs.
+    Silent,
+    /// It sends acknowledgements, but falls behind.
+    Lag,
+    /// Nothing is wrong with it any more, but it has to be steady for a moment first.
+    CatchingUp,
+}
+
+impl OutOfSyncReason {
+    /// The name that INFO replication, the log file, `holdfast status` and the documents use.
+    pub const fn name(self) -> &'static str {
+        let cause = match self {
+            Self::Left => Cause::Left,
+            Self::LinkDown => Cause::LinkDown,
+            Self::Copying => Cause::FullCopy,
+            Self::Disk => Cause::Disk,
+            Self::Silent => Cause::Silent,
+            Self::Lag => Cause::Lag,
+            Self::CatchingUp => Cause::CatchingUp,
+        };
+        cause.name()
+    }
+}
+
+/// The condition of a replica, as its master sees it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Condition {
+    /// It has a connection to the master.
+    pub is_connected: bool,
+    /// A full copy is being sent over this connection.
+    pub is_copying: bool,
+    /// It reported that its log accepts records.
+    pub can_write: bool,
+    /// For how long it has owed an acknowledgement; `None`: it owes none.
+    pub owes_ms: Option<u64>,
+    /// It has the records in its log but not on its disk, and the master waits for the disk.
+    pub owes_sync_only: bool,
+    /// Milliseconds since its last message.
+    pub silent_ms: u64,
+}
+
+/// What keeps a replica in this condition out of the in-sync set. Of several causes the most direct one is
+/// returned.
+pub fn out_of_sync_reason(condition: &Condition) -> OutOfSyncReason {
+    match condition.owes_ms {
+        _ if !condition.can_write => OutOfSyncReason::Disk,
+        _ if !condition.is_connected => OutOfSyncReason::LinkDown,
+        _ if condition.is_copying => OutOfSyncReason::Copying,
+        None => OutOfSyncReason::CatchingUp,
+        Some(_) if condition.owes_sync_only => OutOfSyncReason::Disk,
+        Some(owes_ms) if condition.silent_ms >= owes_ms => OutOfSyncReason::Silent,
+        Some(_) => OutOfSyncReason::Lag,
+    }
+}
+
+/// A change of the in-sync set that the master asks for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SetChange {
+    /// A set without the replicas that lag. Writes wait for them until this change is committed.
+    Shrink(BTreeSet<NodeId>),
+    /// A set with the replicas that have caught up. Writes wait for them even before the master asks for this
+    /// change.
+    Grow(BTreeSet<NodeId>),
+    /// The same set again, which voids earlier proposals that may still be on their way.
+    Confirm,
+    /// The register is to say by which `write-ack` this master acknowledges.
+    WriteAck(WriteAck),
+}
+
+/// The change to ask for now, if any: first replicas that lag are dropped, then replicas that are ready are
+/// added. A ready replica may still lack acknowledged writes. Under a steady load it always does, as long as
+/// writes do not wait for it. Writes already wait for the replicas in `joining`, and these stay ready for as
+/// long as a member would stay in the set.
+pub fn next_set(
+    current: &BTreeSet<NodeId>,
+    joining: &BTreeSet<NodeId>,
+    followers: &[Follower],
+    lag_max_ms: u64,
+) -> Option<SetChange> {
+    let mut smaller = current.clone();
+    for follower in followers.iter().filter(|follower| follower.lag_ms > lag_max_ms) {
+        smaller.remove(&follower.node);
+    }
+    if smaller.len() < current.len() {
+        return Some(SetChange::Shrink(smaller));
+    }
+    let mut larger = current.clone();
+    let is_ready = |follower: &&Follower| {
+        let times = if joining.contains(&follower.node) { 1 } else { 2 };
+        follower.is_steady && follower.lag_ms.saturating_mul(times) <= lag_max_ms
+    };
+    larger.extend(followers.iter().filter(is_ready).map(|follower| follower.node));
+    (larger.len() > current.len()).then_some(SetChange::Grow(larger))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::node_id;
+
+    #[test]
+    fn the_most_direct_reason_is_given() {
+        let well = Condition {
+            is_connected: true,
+            is_copying: false,
+            can_write: true,
+            owes_ms: None,
+            owes_sync_only: false,
+            silent_ms: 10,
+        };
+        let late = Condition { owes_ms: Some(3000), ..well };
+        let cases = [
+            (well, "catching_up"),
+            (late, "lag"),
+            (Condition { silent_ms: 3000, ..late }, "silent"),
+            (Condition { owes_sync_only: true, ..late }, "disk"),
+            (Condition { can_write: false, silent_ms: 3000, ..late }, "disk"),
+            (Condition { is_copying: true, ..late }, "full_copy"),
+            (Condition { is_connected: false, silent_ms: 3000, ..late }, "link_down"),
+        ];
+        for (condition, name) in cases {
+            assert_eq!(out_of_sync_reason(&condition).name(), name, "{condition:?}");
+        }
+    }
+
+    #[test]
+    fn a_dropped_replica_must_be_faster_to_be_added_again() {
+        let set = |members: &[u8]| -> BTreeSet<NodeId> { members.iter().copied().map(node_id).collect() };
+        let follower =
+            |n, lag_ms, is_steady| Follower { node: node_id(n), lag_ms, is_steady, acked_lsn: Lsn(50) };
+        let next =
+            |members: &[u8], followers: &[Follower]| next_set(&set(members), &set(&[]), followers, 1000);
+        assert_eq!(next(&[1, 2], &[follower(2, 1000, true)]), None);
+        assert_eq!(next(&[1, 2], &[follower(2, 1001, true)]), Some(SetChange::Shrink(set(&[1]))));
+        assert_eq!(next(&[1], &[follower(2, 1001, true)]), None);
+        assert_eq!(
+            next(&[1], &[follower(2, 501, true)]),
+            None,
+            "a replica that was dropped must be faster to come back"
+        );
+        assert_eq!(next(&[1], &[follower(2, 500, true)]), Some(SetChange::Grow(set(&[1, 2]))));
+        assert_eq!(next(&[1], &[follower(2, 0, false)]), None);
+        assert_eq!(next(&[1], &[follower(2, u64::MAX, true)]), None, "it is leaving");
+        let next_with_joining = |lag_ms| next_set(&set(&[1]), &set(&[2]), &[follower(2, lag_ms, true)], 1000);
+        assert_eq!(
+            next_with_joining(1000),
+            Some(SetChange::Grow(set(&[1, 2]))),
+            "writes wait for it as for a member"
+        );
+        assert_eq!(next_with_joining(1001), None);
+        let two = [follower(2, 2000, false), follower(3, 0, true)];
+        assert_eq!(
+            next(&[1, 2], &two),
+            Some(SetChange::Shrink(set(&[1]))),
+            "no replica is added while another one is dropped"
+        );
+    }
+}

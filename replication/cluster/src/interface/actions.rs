@@ -1,0 +1,193 @@
+//! What the cluster core tells its driver to do. The driver carries out every order, in order, and judges
+//! none.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotRange};
+
+use super::requests::ProposalError;
+use crate::registry::change::{Change, NodeRecord, Outcome};
+use crate::registry::slot_table::range_len;
+
+/// This node's role in its shard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Role {
+    /// It leads the shard.
+    Master,
+    /// It follows the shard's master.
+    Replica {
+        /// The master.
+        master: NodeId,
+    },
+}
+
+/// One order. Displays as a line for the node's log file.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Order {
+    /// This node has another shard, epoch, role or master than before (also sent once after the start).
+    ///
+    /// A master takes no frame of an older epoch, appends an EpochStart when the log's epoch is older,
+    /// applies what is logged, and serves. A replica follows `master`; when it rejoins, it sets a diverged
+    /// tail aside. When the log is that of another shard, the log and the data are of no use here: a replica
+    /// takes a full copy, and a master (a node that was forgotten and founded a cluster again) starts empty.
+    ///
+    /// Afterwards feed [`crate::Input::Log`] with `fence` at least `epoch`.
+    Role {
+        /// Its shard.
+        shard: ShardId,
+        /// The shard's epoch.
+        epoch: Epoch,
+        /// Its role.
+        role: Role,
+    },
+    /// An election at `epoch` is under way in this node's shard. Accept no more frames of an older epoch, and
+    /// send no more acknowledgements of one, neither to a master nor to a client. Once that is certain, feed
+    /// [`crate::Input::Log`] with `fence` at least `epoch`.
+    Fence {
+        /// The shard.
+        shard: ShardId,
+        /// The election's epoch.
+        epoch: Epoch,
+    },
+    /// Hold clients' writes and everything else that appends to the log (expiry, eviction), but go on
+    /// streaming. Then feed [`crate::Input::WritesPaused`].
+    PauseWrites {
+        /// The shard.
+        shard: ShardId,
+        /// The handover's epoch.
+        epoch: Epoch,
+        /// The replica that takes over.
+        to: NodeId,
+    },
+    /// The handover is over. Let the held writes go on, or answer them with MOVED if this node is a replica
+    /// by now.
+    ResumeWrites {
+        /// The shard.
+        shard: ShardId,
+    },
+    /// This node is now a member of another cluster. Leave its own metadata group, drop that group's log, and
+    /// become a learner of the new group. Feed nothing but ticks and messages until the new registry arrives,
+    /// or [`crate::Input::JoinFailed`].
+    Join {
+        /// The cluster.
+        cluster: ClusterId,
+        /// Members to contact.
+        seeds: Vec<NodeRecord>,
+    },
+    /// `cluster-rebalance-slots`: this node, the metadata leader, has these slots moved, as by CLUSTER
+    /// MIGRATESLOTS.
+    MoveSlots {
+        /// The slots, all of one shard.
+        slots: Vec<SlotRange>,
+        /// The master that gets them.
+        to: NodeId,
+    },
+    /// Set the data aside, and go on as with [`Self::Found`], with a new shard.
+    StartAgain {
+        /// With a new id, too.
+        hard: bool,
+    },
+    /// Found a cluster of which this node is the only member. Feed [`crate::Input::Founded`] or
+    /// [`crate::Input::NotFounded`] next.
+    Found,
+    /// Let the log stream plan the next change of the in-sync set. If there is one, feed
+    /// [`crate::Input::InSyncPlan`].
+    PlanInSyncSet {
+        /// A replica that owes an acknowledgement for longer is to be dropped.
+        lag_max_ms: u64,
+        /// So is one that has no connection for longer, even if it owes nothing.
+        away_max_ms: u64,
+    },
+    /// Tell the master that this replica wants to be dropped from the in-sync set.
+    AskToLeaveInSyncSet,
+    /// Undo [`Work::CloseSlots`]. The slots of a node that does not lead stay closed.
+    OpenSlots,
+    /// Do this work beside all else, and feed [`crate::Input::Done`] with its result.
+    Do(Job, Work),
+}
+
+/// The core's number for work that it has ordered.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Job(pub u64);
+
+/// Work that takes a while, and whose result the core needs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Work {
+    /// Propose this change to the metadata group: [`Done::Decided`].
+    Propose(Change),
+    /// Make a new connection to this node: [`Done::Probed`].
+    Probe(NodeId),
+    /// Close the slots to commands until [`Order::OpenSlots`] or [`Order::StartAgain`], whatever role is
+    /// ordered meanwhile: [`Done::SlotsClosed`], or [`Done::Failed`].
+    CloseSlots,
+    /// Ask other members whether the cluster has forgotten this node: [`Done::Forgotten`].
+    AskWhetherForgotten,
+}
+
+/// The result of [`Work`]. Feed the newest registry before it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Done {
+    /// The change was made, or not, or that is not known.
+    Decided(Result<Outcome, ProposalError>),
+    /// The start of the node that has answered; `None` if it has not.
+    Probed(Option<Incarnation>),
+    /// The slots are closed.
+    SlotsClosed(SlotContents),
+    /// Whether a member says that this node was forgotten.
+    Forgotten(bool),
+    /// The work could not be done, for this reason.
+    Failed(String),
+}
+
+/// What closed slots hold.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct SlotContents {
+    /// One of them has a key.
+    pub hold_keys: bool,
+    /// One of them moves to or from this node.
+    pub are_moving: bool,
+}
+
+impl Order {
+    /// Whether an operator wants to read of it. The others come too often, or are steps of something that is
+    /// logged as a whole.
+    pub fn is_news(&self) -> bool {
+        use Order::{Fence, Join, MoveSlots, PauseWrites, ResumeWrites, Role};
+        matches!(
+            self,
+            Role { .. }
+                | Fence { .. }
+                | PauseWrites { .. }
+                | ResumeWrites { .. }
+                | Join { .. }
+                | MoveSlots { .. }
+        )
+    }
+}
+
+impl fmt::Display for Order {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Role { shard, epoch, role: Role::Master } => {
+                write!(f, "This node is the master of shard {shard} at epoch {epoch}")
+            }
+            Self::Role { shard, epoch, role: Role::Replica { master } } => {
+                write!(f, "This node is a replica of {master} in shard {shard} at epoch {epoch}")
+            }
+            Self::Fence { shard, epoch } => write!(f, "Shard {shard} is choosing a master for epoch {epoch}"),
+            Self::PauseWrites { shard, epoch, to } => {
+                write!(f, "Holding writes: handing shard {shard} over to {to} at epoch {epoch}")
+            }
+            Self::ResumeWrites { shard } => write!(f, "Writes go on: the handover of shard {shard} is over"),
+            Self::Join { cluster, .. } => write!(f, "Joining cluster {cluster}"),
+            Self::MoveSlots { slots, to } => write!(
+                f,
+                "cluster-rebalance-slots: having {} slots moved to {to} from the master with the most",
+                slots.iter().map(|range| range_len(*range)).sum::<usize>()
+            ),
+            other => write!(f, "{other:?}"),
+        }
+    }
+}

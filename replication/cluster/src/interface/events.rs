@@ -1,0 +1,263 @@
+//! What has happened in the cluster, for the node's log file.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use core::fmt;
+
+use holdfast_ids::{Epoch, LogPoint, NodeId, ShardId};
+
+use crate::election::may_begin::Doubt;
+use crate::gossip::view::DownReason;
+use crate::in_sync::OutOfSyncReason;
+use crate::membership::join::Target;
+use crate::registry::change::Refusal;
+use crate::registry::durations::Durations;
+
+/// Something has happened. The driver writes it to the log file, and does nothing else about it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Event {
+    /// This node is no longer a member of its cluster.
+    Removed,
+    /// This node has found out that its cluster has forgotten it.
+    ForgottenWhileAway,
+    /// This node is master by the register, and asks for an election instead of leading.
+    ElectionFirst {
+        /// The shard.
+        shard: ShardId,
+        /// Why.
+        doubt: Doubt,
+    },
+    /// This master has a replica dropped from the in-sync set.
+    ReplicaLeavesSet {
+        /// The replica.
+        node: NodeId,
+        /// Why.
+        why: OutOfSyncReason,
+    },
+    /// This master has a replica added to the in-sync set.
+    ReplicaJoinsSet(NodeId),
+    /// A CLUSTER MEET succeeded: both nodes are members of one cluster.
+    Met {
+        /// The node that was met.
+        target: Target,
+    },
+    /// A CLUSTER MEET failed.
+    MeetFailed {
+        /// The node that was to be met.
+        target: Target,
+        /// Why it failed; `None` when the node could be reached but did not answer.
+        refusal: Option<Refusal>,
+    },
+    /// A planned or forced failover to this node was given up.
+    HandoverFailed {
+        /// The shard.
+        shard: ShardId,
+    },
+    /// This node is a master that cannot write its log. It asks for an election that a certain in-sync
+    /// replica is to win.
+    CannotWriteLog {
+        /// The shard.
+        shard: ShardId,
+        /// The replica that is to take over.
+        to: NodeId,
+    },
+    /// `cluster-rebalance-masters`: this node, the metadata leader, asks for the handover of a shard to
+    /// another machine.
+    RebalanceHandover {
+        /// The shard.
+        shard: ShardId,
+        /// The replica that is to take over.
+        to: NodeId,
+    },
+    /// This node is a replica that its master can spare. It is to follow another master, which has no
+    /// replica.
+    MigrateReplica {
+        /// The new master.
+        to: NodeId,
+    },
+    /// Whether clients are served has changed: `None` when they are, otherwise the reason why not.
+    Serving(Option<DownReason>),
+    /// Clients are not served yet, for a reason that every start and every new cluster has for a moment.
+    NotServingYet(DownReason),
+    /// A node has not answered for the node timeout (PFAIL).
+    Suspected(NodeId),
+    /// The host of a node refuses connections to the node's bus port: the process has ended.
+    ConnectionRefused(NodeId),
+    /// This node is a master of slots, and its lease has run out before the voters granted another one.
+    LeaseExpired,
+    /// The cluster uses this node timeout and lease time from now on.
+    Durations(Durations),
+    /// A suspected node answers again.
+    AnswersAgain(NodeId),
+    /// A majority of the voters suspects a node (FAIL). Another node said so, or this node counted the
+    /// reports.
+    Failed {
+        /// The node.
+        node: NodeId,
+        /// The node that said so; `None` when this node counted the reports.
+        by: Option<NodeId>,
+    },
+    /// A failed node counts as healthy again (FAIL cleared).
+    Recovered(NodeId),
+    /// An election began.
+    ElectionBegan {
+        /// The shard.
+        shard: ShardId,
+        /// The epoch its winner will have.
+        epoch: Epoch,
+    },
+    /// A shard has a new master.
+    MasterChanged {
+        /// The shard.
+        shard: ShardId,
+        /// Its new epoch.
+        epoch: Epoch,
+        /// Its new master.
+        master: NodeId,
+        /// Its old master.
+        was: NodeId,
+    },
+    /// A shard was given to a member that may lack acknowledged writes (`unclean-failover yes`), because no
+    /// member of the in-sync set could be reached.
+    UncleanPromotion {
+        /// The shard.
+        shard: ShardId,
+        /// Its new epoch.
+        epoch: Epoch,
+        /// Its new master.
+        master: NodeId,
+        /// The end of the new master's log, as last reported.
+        kept: Option<LogPoint>,
+        /// The members of the in-sync set before, with the ends of their logs as last reported.
+        in_sync: Vec<(NodeId, Option<LogPoint>)>,
+    },
+    /// A node became a member.
+    NodeJoined(NodeId),
+    /// A node is no longer a member.
+    NodeLeft(NodeId),
+    /// The metadata group has these voters from now on.
+    Voters(BTreeSet<NodeId>),
+}
+
+impl Event {
+    /// Whether it is logged as a warning: something is wrong. A healthy cluster starts and stops without one.
+    pub fn is_warning(&self) -> bool {
+        match self {
+            Self::ReplicaLeavesSet { why, .. } => *why != OutOfSyncReason::Left,
+            Self::Failed { .. }
+            | Self::UncleanPromotion { .. }
+            | Self::LeaseExpired
+            | Self::CannotWriteLog { .. }
+            | Self::MeetFailed { .. }
+            | Self::HandoverFailed { .. }
+            | Self::ForgottenWhileAway
+            | Self::ElectionFirst { .. }
+            | Self::Serving(Some(_)) => true,
+            _ => false,
+        }
+    }
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Removed => f.write_str("This node is no longer a member of its cluster"),
+            Self::ForgottenWhileAway => {
+                f.write_str("this node was forgotten by its cluster while it was away")
+            }
+            Self::ElectionFirst { shard, doubt: Doubt::Damaged } => write!(
+                f,
+                "This node's slot images are damaged: it leads nothing, another member in sync is to lead shard {shard}"
+            ),
+            Self::ElectionFirst { shard, doubt: Doubt::Untrusted } => write!(
+                f,
+                "This node's log may have lost its end in a restart of the machine, or its directory was copied: an election comes first in shard {shard}"
+            ),
+            Self::ReplicaLeavesSet { node, why: OutOfSyncReason::Left } => {
+                write!(f, "Replica {node} asks to leave the in-sync set")
+            }
+            Self::ReplicaLeavesSet { node, why } => {
+                write!(
+                    f,
+                    "a replica lags: it is to leave the in-sync set replica={node} why={:?}",
+                    why.name()
+                )
+            }
+            Self::ReplicaJoinsSet(node) => {
+                write!(f, "Replica {node} has caught up: it is to join the in-sync set")
+            }
+            Self::NotServingYet(down) => write!(f, "The cluster does not serve yet ({})", down.name()),
+            Self::Met { target } => {
+                write!(f, "CLUSTER MEET with {}:{}: it is a member", target.ip, target.bus_port)
+            }
+            Self::MeetFailed { target, refusal: Some(refusal) } => {
+                write!(f, "CLUSTER MEET with {}:{} failed: {refusal}", target.ip, target.bus_port)
+            }
+            Self::MeetFailed { target, refusal: None } => {
+                write!(f, "CLUSTER MEET with {}:{} failed: no answer", target.ip, target.bus_port)
+            }
+            Self::HandoverFailed { shard } => write!(f, "The failover of shard {shard} was given up"),
+            Self::CannotWriteLog { shard, to } => {
+                write!(
+                    f,
+                    "This node cannot write its log: handing shard {shard} over to {to}, which is in sync"
+                )
+            }
+            Self::RebalanceHandover { shard, to } => write!(
+                f,
+                "cluster-rebalance-masters: having shard {shard} handed over to {to}, so that no machine has more masters than it needs"
+            ),
+            Self::MigrateReplica { to } => write!(
+                f,
+                "cluster-allow-replica-migration: {to} has no replica, and this node's master has more than it needs: following {to}"
+            ),
+            Self::Serving(None) => f.write_str("Cluster state changed: ok"),
+            Self::Serving(Some(down)) => write!(f, "Cluster state changed: fail ({})", down.name()),
+            Self::Suspected(node) => write!(f, "Node {node} does not answer (PFAIL)"),
+            Self::ConnectionRefused(node) => {
+                write!(
+                    f,
+                    "The process of node {node} has ended: its host refuses connections to its bus (PFAIL)"
+                )
+            }
+            Self::LeaseExpired => f.write_str(
+                "This master's lease has run out: reads wait until a majority of the voters answers it again",
+            ),
+            Self::Durations(Durations { node_timeout_ms, lease_ms }) => write!(
+                f,
+                "The cluster uses cluster-node-timeout {node_timeout_ms} and cluster-lease-time {lease_ms}, the longest that its nodes are configured with"
+            ),
+            Self::AnswersAgain(node) => write!(f, "Node {node} answers again"),
+            Self::Failed { node, by: None } => {
+                write!(f, "Marking node {node} as failing: a majority of the voters suspects it (FAIL)")
+            }
+            Self::Failed { node, by: Some(by) } => write!(f, "Node {node} failed (FAIL), reported by {by}"),
+            Self::Recovered(node) => write!(f, "Clear FAIL state for node {node}: it is reachable again"),
+            Self::ElectionBegan { shard, epoch } => {
+                write!(f, "An election for shard {shard} begins at epoch {epoch}")
+            }
+            Self::MasterChanged { shard, epoch, master, was } => {
+                write!(f, "Shard {shard} is led by {master} at epoch {epoch}, no longer by {was}")
+            }
+            Self::UncleanPromotion { shard, epoch, master, kept, in_sync } => {
+                write!(
+                    f,
+                    "UNCLEAN FAILOVER: shard {shard} is led at epoch {epoch} by {master}, which was not in sync"
+                )?;
+                write!(f, "; acknowledged writes beyond its log's end")?;
+                kept.iter().try_for_each(|at| write!(f, " ({at})"))?;
+                f.write_str(" are lost; in sync were:")?;
+                in_sync.iter().try_for_each(|(node, end)| match end {
+                    Some(end) => write!(f, " {node} (last reported log end {end})"),
+                    None => write!(f, " {node}"),
+                })
+            }
+            Self::NodeJoined(node) => write!(f, "Node {node} joined the cluster"),
+            Self::NodeLeft(node) => write!(f, "Node {node} left the cluster"),
+            Self::Voters(voters) => {
+                write!(f, "The metadata group's voters are now:")?;
+                voters.iter().try_for_each(|voter| write!(f, " {voter}"))
+            }
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! The inputs and outputs of `Cluster::step`. The crate's front page lists the driver's duties.
+
+/// What clients ask of the core, and why that can fail.
+pub mod requests;
+/// What the core tells its driver to do.
+pub mod actions;
+/// What has happened, for the log file.
+pub mod events;
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use holdfast_ids::{Epoch, Incarnation, LogPoint, NodeId, Zone};
+
+use crate::gossip::message::{LogReport, Message, SyncedLog, Whereabouts};
+use crate::gossip::view::View;
+use crate::in_sync::WriteAck;
+use crate::in_sync::keeper::InSyncChange;
+use crate::membership::join::Target;
+use crate::registry::Registry;
+use crate::registry::change::{Change, NodeAddress};
+use actions::{Done, Job, Order};
+use events::Event;
+use requests::{Answer, Ask, Ticket};
+
+/// The configuration directives that the core depends on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Settings {
+    /// `cluster-node-timeout` as this node is configured. The cluster uses the longest value of its members
+    /// ([`crate::registry::durations`]).
+    pub node_timeout_ms: u64,
+    /// `cluster-lease-time` as this node is configured. The cluster uses the longest value here, too.
+    pub lease_ms: u64,
+    /// `cluster-require-full-coverage`.
+    pub require_full_coverage: bool,
+    /// `cluster-replica-validity-factor`; with 0 a replica may win an election however long its stream has
+    /// been down.
+    pub replica_validity_factor: u64,
+    /// `write-ack`: when this node acknowledges writes as a master. The shard's register records it, and
+    /// elections follow the register.
+    pub write_ack: WriteAck,
+    /// `replica-lag-max`.
+    pub replica_lag_max_ms: u64,
+    /// `cluster-rebalance-masters`. Only the setting of the metadata leader has an effect.
+    pub rebalance_masters: bool,
+    /// `cluster-rebalance-slots-delay`: for how long the cluster has to be well, and no other slots may have
+    /// moved, before slots move by themselves. `None`: they do not (`cluster-rebalance-slots no`). Only the
+    /// setting of the metadata leader has an effect.
+    pub rebalance_slots_after_ms: Option<u64>,
+    /// `cluster-migration-barrier`: how many replicas a master keeps when one of them moves to a master that
+    /// has none. `None`: none of them moves (`cluster-allow-replica-migration no`).
+    pub migration_barrier: Option<usize>,
+    /// `unclean-failover`. A master has this setting copied to its shard's register.
+    pub unclean_failover: bool,
+    /// A log that is shorter than before its node's last start may lack acknowledged writes. Off only where a
+    /// simulation shows that another rule against such logs is needed.
+    pub compares_logs: bool,
+    /// The last living member in sync of a shard with slots may not leave. Off only where a simulation shows
+    /// that this is needed.
+    pub keeps_last_copy: bool,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            node_timeout_ms: 4000,
+            lease_ms: 900,
+            require_full_coverage: true,
+            replica_validity_factor: 10,
+            write_ack: WriteAck::Local,
+            replica_lag_max_ms: 2000,
+            rebalance_masters: false,
+            rebalance_slots_after_ms: None,
+            migration_barrier: None,
+            unclean_failover: false,
+            compares_logs: true,
+            keeps_last_copy: true,
+        }
+    }
+}
+
+/// What this node reports about itself. The core has the registry updated when it differs
+/// (`Change::UpdateNode`).
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct OwnRecord {
+    /// Its addresses and ports. While `ip` is empty the registry keeps the one it has.
+    pub address: NodeAddress,
+    /// `cluster-zone`; when it is empty, the address is the zone.
+    pub zone: Zone,
+    /// The number of this start.
+    pub incarnation: Incarnation,
+    /// `cluster-replica-no-failover`.
+    pub no_failover: bool,
+    /// The starts that this one follows ([`crate::StartClaim::follows`]).
+    pub follows: Vec<Incarnation>,
+}
+
+/// This node's part in the metadata group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum GroupPart {
+    /// It has none.
+    None,
+    /// It has not heard from a leader lately.
+    Leaderless,
+    /// It leads the group, or has heard from its leader lately.
+    HearsLeader,
+}
+
+/// One input of the core.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Input {
+    /// Time has passed. To be fed every 100 ms or so, and no later than [`Outputs::wake_at_ms`].
+    Tick,
+    /// A message arrived.
+    Received {
+        /// The message.
+        message: Box<Message>,
+        /// The address from which the connection came. It replaces an address that the sender does not know
+        /// itself.
+        from_ip: Option<String>,
+    },
+    /// The gossip connection to a node came up or went down. CLUSTER NODES shows it, and
+    /// [`Outputs::reconnect`] names only nodes with a connection.
+    Link {
+        /// The node.
+        node: NodeId,
+        /// It is up.
+        connected: bool,
+    },
+    /// The members that were found at other addresses than those in the registry. Fed every second.
+    Moved(Vec<Whereabouts>),
+    /// The host of a node refused a connection to the node's bus port. Fed each time this happens.
+    ConnectionRefused(NodeId),
+    /// A message could not be sent to a [`Destination::Address`], because the connection failed.
+    Unreached {
+        /// The address.
+        target: Target,
+        /// Why, for people.
+        why: String,
+        /// Another attempt would fail in the same way: no process listens there, or the node there refuses
+        /// this one.
+        is_final: bool,
+    },
+    /// The driver could not carry out [`Order::Join`], for this reason. The order comes again.
+    JoinFailed(String),
+    /// This node has founded a cluster of its own.
+    Founded {
+        /// Its id from now on.
+        node: NodeId,
+        /// The new cluster's registry.
+        registry: Arc<Registry>,
+    },
+    /// The driver could not carry out [`Order::StartAgain`] or [`Order::Found`], for this reason.
+    NotFounded(String),
+    /// This node's part in the metadata group. Fed before each tick.
+    Group(GroupPart),
+    /// This process was started on a copy of the directory of a node that runs. It takes part in nothing from
+    /// now on.
+    IsCopy,
+    /// The registry after the newest change applied. Versions may be skipped; an older one is ignored.
+    Registry(Arc<Registry>),
+    /// The leader of the metadata group, as far as this node's Raft knows.
+    Leader(Option<NodeId>),
+    /// The nodes whose votes count in the metadata group's Raft. They follow the registry's voters.
+    Voting(Arc<BTreeSet<NodeId>>),
+    /// Whether this node can vote in the metadata group. It cannot when its Raft has stopped, or its disk
+    /// hangs.
+    CanVote(bool),
+    /// Where this node's own log stands. Fed after a fence or role was carried out, before each registry, and
+    /// every 100 ms or so.
+    Log(LogReport),
+    /// Writes are held for the handover at `epoch`: the log ends at `end` and stays there.
+    WritesPaused {
+        /// The handover's epoch, from [`Order::PauseWrites`].
+        epoch: Epoch,
+        /// The log's end.
+        end: LogPoint,
+    },
+    /// What [`crate::Cluster::to_remember`] gave last before this start. Fed before any message.
+    Remembered(BTreeMap<NodeId, SyncedLog>),
+    /// Whether this node holds any key. A node that does joins no other cluster.
+    HoldsKeys(bool),
+    /// A client, or the server, asks for something.
+    Asked(Ticket, Ask),
+    /// The driver has done the work of an [`Order::Do`].
+    Done(Job, Done),
+    /// The answer to [`Order::PlanInSyncSet`].
+    InSyncPlan(InSyncChange),
+    /// This node's address, zone or flags changed (CONFIG SET, or the node learned its own address).
+    OwnRecord(OwnRecord),
+    /// A directive changed (CONFIG SET).
+    Settings(Settings),
+}
+
+/// The receiver of a message.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Destination {
+    /// A member, at the address that the registry has for it.
+    Node(NodeId),
+    /// An address at which no member is known yet.
+    Address(Target),
+}
+
+/// A message to send. A lost message does no harm, so the driver should not wait or queue long for one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Send {
+    /// The receiver.
+    pub to: Destination,
+    /// The message.
+    pub message: Message,
+}
+
+/// What the driver has to do now, in the order of the fields.
+#[derive(Clone, Default, Debug)]
+pub struct Outputs {
+    /// A new snapshot to publish; `None` while the previous one still holds.
+    pub view: Option<Arc<View>>,
+    /// News for the log file.
+    pub events: Vec<Event>,
+    /// What the driver has to carry out.
+    pub orders: Vec<Order>,
+    /// Changes to propose to the metadata group through its leader. The registry shows whether they were
+    /// accepted. A refusal means that another proposal came first. A second later the core proposes again
+    /// what is still needed.
+    pub propose: Vec<Change>,
+    /// Gossip connections to drop and dial anew before anything is sent: they may be dead without an error.
+    pub reconnect: Vec<NodeId>,
+    /// Where members say that they, or others, are. A hello with the member's id has to prove it.
+    pub found: Vec<Whereabouts>,
+    /// Messages to send.
+    pub send: Vec<Send>,
+    /// Answers to [`Input::Asked`], of this step or an earlier one.
+    pub answers: Vec<(Ticket, Answer)>,
+    /// Until when this node may serve as master, by the driver's clock. The server compares it with the time
+    /// at which a read was done.
+    pub lease_until_ms: u64,
+    /// Until when this node may rely on the users of its registry, by the same clock.
+    pub users_known_until_ms: u64,
+    /// Most voters do not answer this node. It should not lead the metadata group then, because it would
+    /// notice no failure.
+    pub is_cut_off: bool,
+    /// The latest time for the next [`Input::Tick`].
+    pub wake_at_ms: u64,
+}
+
+impl Outputs {
+    pub(crate) fn answer(&mut self, ticket: Option<Ticket>, answer: Answer) {
+        self.answers.extend(ticket.map(|ticket| (ticket, answer)));
+    }
+}

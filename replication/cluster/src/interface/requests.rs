@@ -1,0 +1,181 @@
+//! What clients, and the server around the core, ask of it, and why that can fail.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use holdfast_ids::NodeId;
+
+use crate::membership::join::Target;
+use crate::registry::change::{Change, Outcome, Refusal};
+
+/// The driver's number for an [`Ask`]. Each gets exactly one answer.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Ticket(pub u64);
+
+/// The answer to an [`Ask`].
+pub type Answer = Result<Outcome, AskError>;
+
+/// Something that is answered when it is done, or has failed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Ask {
+    /// Have the metadata group make this change. One by which a node takes a copy of the data away (CLUSTER
+    /// FORGET, CLUSTER REPLICATE) is only proposed when the cluster can spare that node.
+    Change(Change),
+    /// CLUSTER MEET. The core tries for the node timeout, or until no attempt can succeed.
+    Meet(Target),
+    /// CLUSTER FAILOVER, or a master's request to be replaced. The answer says whether the failover begins.
+    Failover(Failover),
+    /// CLUSTER RESET.
+    Reset {
+        /// This node takes a new id.
+        hard: bool,
+    },
+    /// This replica is about to stop: have it dropped from the in-sync set, so that no write waits for it.
+    LeaveInSyncSet,
+    /// This node is about to stop: have another one vote in its place, if one can.
+    PassVoteOn,
+    /// Answer when no node goes by older users any more.
+    AwaitUsers {
+        /// The version of the users that the metadata group has committed.
+        version: u64,
+    },
+}
+
+/// The kinds of CLUSTER FAILOVER.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Failover {
+    /// Without an argument: the master hands over, and no write is lost.
+    Graceful,
+    /// FORCE: the master is not asked. Under `write-ack in-sync` the replica wins only if it is in the
+    /// in-sync set. Under `local`, writes that the master acknowledged and the replica lacks are lost.
+    Force,
+    /// TAKEOVER: the same as FORCE. It needs a majority of the voters, too.
+    Takeover,
+    /// TAKEOVER ACCEPT-LOSS: this node leads although it lacks acknowledged writes, because no member that
+    /// may have them can be reached.
+    AcceptLoss {
+        /// Nothing happens. The answer says whether it would.
+        only_asks: bool,
+    },
+    /// This node is a master that is about to stop. It asks its best replica to take over, preferably one
+    /// that is in sync.
+    MasterStops,
+}
+
+/// Why a change was not made, as far as this node knows. Displays as the text of the error reply.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ProposalError {
+    /// The registry refuses it, for this reason.
+    Refused(String),
+    /// There was no leader in time. The change was not proposed.
+    NoLeader,
+    /// Raft has stopped on this node. The change was not proposed.
+    Stopped(String),
+    /// It may have been made, or may still be.
+    OutcomeUnknown(String),
+}
+
+impl fmt::Display for ProposalError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Refused(why) => f.write_str(why),
+            Self::NoLeader => f.write_str("CLUSTERDOWN The metadata group has no leader"),
+            Self::Stopped(why) => write!(f, "CLUSTERDOWN The metadata group has stopped on this node: {why}"),
+            Self::OutcomeUnknown(why) => write!(f, "CLUSTERDOWN The outcome is not known: {why}"),
+        }
+    }
+}
+
+impl core::error::Error for ProposalError {}
+
+/// Why an [`Ask`] has failed. Displays as the text of the error reply.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum AskError {
+    /// The state of the cluster does not allow it.
+    Refused(Refusal),
+    /// The metadata group has not made the change.
+    NotMade(ProposalError),
+    /// CLUSTER MEET: nothing answers there.
+    NoAnswer(Target),
+    /// This node was reset, or removed from its cluster, before it was done.
+    StartedAgain,
+    /// CLUSTER RESET while another one is under way.
+    ResetUnderWay,
+    /// CLUSTER RESET of a master with keys.
+    ResetWithKeys,
+    /// CLUSTER RESET while slots move to or from this node.
+    ResetWhileSlotsMove,
+    /// This node, which is to leave, is the last living member in sync of a shard with slots.
+    LastCopy(NodeId),
+    /// CLUSTER REPLICATE of a replica whose master does not answer.
+    MasterDoesNotAnswer,
+    /// This replica's master has not had it dropped from the in-sync set.
+    StillInSync,
+    /// The metadata group could decide nothing more without this node.
+    VoteNeeded {
+        /// The node that is to leave.
+        of: NodeId,
+        /// The other voters that do not answer.
+        silent: Vec<NodeId>,
+    },
+    /// This node cannot tell whether all others have the new users.
+    UsersNotConfirmed,
+    /// The driver could not carry out an order, for this reason.
+    Failed(String),
+}
+
+impl From<Refusal> for AskError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+impl fmt::Display for AskError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Refused(refusal) => refusal.fmt(f),
+            Self::NotMade(error) => error.fmt(f),
+            Self::NoAnswer(Target { ip, bus_port }) => write!(
+                f,
+                "ERR {ip}:{bus_port} does not answer: is a node running there, can its bus port be reached from here, and has it the same \
+                 cluster-secret? The log of both nodes says more. If CLUSTER NODES lists it all the same, it announces an address \
+                 at which it cannot be reached: mend cluster-announce-ip there"
+            ),
+            Self::StartedAgain => f.write_str("ERR This node was reset, or removed from its cluster, meanwhile"),
+            Self::ResetUnderWay => f.write_str("ERR CLUSTER RESET is under way already"),
+            Self::ResetWithKeys => f.write_str("ERR CLUSTER RESET can't be called with master nodes containing keys"),
+            Self::ResetWhileSlotsMove => {
+                f.write_str("ERR CLUSTER RESET can't be called while slots move to or from this node")
+            }
+            Self::LastCopy(node) => write!(
+                f,
+                "ERR Node {node} is the last living member in sync of a shard with slots: their keys would be lost with it. Try again when its master \
+                 answers, or when the node leads the shard and its slots have moved. If its data are lost for good, run `holdfast cluster \
+                 accept-loss` for the member that is left first"
+            ),
+            Self::MasterDoesNotAnswer => f.write_str(
+                "ERR This replica's master does not answer, so its data may be the last copy. Try again when the shard has a master that serves",
+            ),
+            Self::StillInSync => f.write_str(
+                "ERR This replica is in sync, and its master does not answer: what both have acknowledged may be on no other \
+                 disk. Try again when the shard has a master that serves",
+            ),
+            Self::VoteNeeded { of, silent } => {
+                write!(f, "ERR The metadata group needs the vote of node {of}: ")?;
+                let Some((first, others)) = silent.split_first() else {
+                    return f.write_str("no other node can vote yet");
+                };
+                write!(
+                    f,
+                    "other voters do not answer. Start them again, or first remove them with CLUSTER FORGET: {first}"
+                )?;
+                others.iter().try_for_each(|voter| write!(f, ", {voter}"))
+            }
+            Self::UsersNotConfirmed => f.write_str(
+                "CLUSTERDOWN The users are changed, but not all nodes have confirmed it in time: some nodes may still go by the old rules",
+            ),
+            Self::Failed(why) => write!(f, "ERR {why}"),
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Members whose addresses have changed. Each node says where it is when it connects to another one. Until
+//! the registry has the new addresses, which takes a majority of the voters, those who have found a member
+//! tell others where it is.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::IpAddr;
+
+use holdfast_ids::NodeId;
+
+use super::Cluster;
+use crate::gossip::message::{Body, Whereabouts};
+use crate::interface::{Destination, Outputs};
+
+/// How many members are told each second.
+const TOLD_AT_ONCE: usize = 5;
+/// A message has at most this many addresses.
+const ADDRESSES_MAX: usize = 100;
+
+impl Cluster {
+    /// Some members are not where the registry has them: tells a few others.
+    pub(super) fn on_moved(&mut self, now_ms: u64, moved: Vec<Whereabouts>, out: &mut Outputs) {
+        self.moved = moved;
+        if self.moved.is_empty() {
+            return;
+        }
+        let mut connected: Vec<NodeId> =
+            self.table.iter().filter(|(_, peer)| peer.connected).map(|(id, _)| id).collect();
+        for _ in 0..TOLD_AT_ONCE.min(connected.len()) {
+            let to = connected.swap_remove(self.rng.below(connected.len()));
+            self.tell_addresses(now_ms, to, out);
+        }
+    }
+
+    /// Tells a node where this one is, and where others are that have moved.
+    pub(super) fn tell_addresses(&mut self, now_ms: u64, to: NodeId, out: &mut Outputs) {
+        let address = &self.myself.address;
+        let me = Whereabouts { node: self.me, ip: address.ip.clone(), bus_port: address.bus_port };
+        let first = self.rng.below(self.moved.len());
+        let others = self.moved.iter().cycle().skip(first).take(self.moved.len().min(ADDRESSES_MAX));
+        let known = others.filter(|at| at.node != to && at.node != self.me).cloned();
+        let addresses = core::iter::once(me).chain(known).collect();
+        self.send(now_ms, Destination::Node(to), Body::Addresses(addresses), out);
+    }
+}
+
+/// What `sender` says, with the address that its connection comes from if it names no IP address for itself.
+pub(super) fn as_seen(mut at: Whereabouts, sender: NodeId, from_ip: &Option<String>) -> Whereabouts {
+    if at.node == sender {
+        at.ip = ip_seen(&at.ip, from_ip);
+    }
+    at
+}
+
+/// The announced address if it is an IP address, otherwise the one that the connection comes from.
+pub(super) fn ip_seen(announced: &str, from_ip: &Option<String>) -> String {
+    match from_ip {
+        Some(from) if announced.parse::<IpAddr>().is_err() => from.clone(),
+        _ => String::from(announced),
+    }
+}

@@ -1,0 +1,41 @@
+//! A node that is about to give up its data takes no writes: they would be acknowledged and lost. That is so
+//! while it is reset, and while it asks another cluster to admit it.
+
+use super::Cluster;
+use super::under_way::{ClosedSlots, ToJoin};
+use crate::interface::Outputs;
+use crate::interface::actions::{Done, Job, Order, Work};
+
+impl Cluster {
+    pub(super) fn close_slots(&mut self, out: &mut Outputs) -> Job {
+        self.closed_slots.is_ordered = true;
+        self.order_work(Work::CloseSlots, out)
+    }
+
+    /// Whether the slots are closed and hold no key. If they are open, they are closed now.
+    pub(super) fn may_ask_to_join(&mut self, out: &mut Outputs) -> bool {
+        if self.closed_slots.to_join == ToJoin::Open {
+            self.closed_slots.to_join = ToJoin::Closing(self.close_slots(out));
+        }
+        self.closed_slots.to_join == ToJoin::ClosedAndEmpty
+    }
+
+    pub(super) fn on_closed_to_join(&mut self, now_ms: u64, done: &Done, out: &mut Outputs) {
+        // If this node has a key after all, it asks the other one to join instead.
+        self.holds_keys = !matches!(done, Done::SlotsClosed(contents) if !contents.hold_keys);
+        self.closed_slots.to_join = if self.holds_keys { ToJoin::Open } else { ToJoin::ClosedAndEmpty };
+        self.send_meets(now_ms, out);
+    }
+
+    /// Lets clients write again when nothing needs the slots closed any more.
+    pub(super) fn reopen_slots(&mut self, out: &mut Outputs) {
+        if !self.closed_slots.is_ordered {
+            return;
+        }
+        let asks_to_join = self.joining.is_joining() || self.may_join() && self.joining.has_meetings();
+        if !asks_to_join && !self.is_resetting() {
+            self.closed_slots = ClosedSlots::default();
+            out.orders.push(Order::OpenSlots);
+        }
+    }
+}

@@ -1,0 +1,388 @@
+//! What the metadata leader's core does for the whole cluster: it begins elections for failed masters,
+//! conducts them, and keeps the voters spread. Everything it needs is in the registry and the node table, so
+//! that the next leader can go on where this one stopped.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use holdfast_ids::{Epoch, NodeId, ShardId};
+
+use super::under_way::Goal;
+use super::{Cluster, detector};
+use crate::election::lease::VoterChange;
+use crate::election::promotion::{Decision, Election, MemberState, Rules};
+use crate::election::rebalance::Rebalance;
+use crate::gossip::message::{Body, Header, LogReport};
+use crate::gossip::node_table::Peer;
+use crate::gossip::view::Health;
+use crate::in_sync::WriteAck;
+use crate::interface::actions::Order;
+use crate::interface::events::Event;
+use crate::interface::{Destination, Outputs};
+use crate::membership::replica_migration::new_master_for;
+use crate::registry::change::Change;
+use crate::registry::shard_config::{Pending, ShardRegister};
+use crate::registry::voters::{desired_standbys, desired_voters};
+use crate::slots::slot_balance::SlotBalance;
+
+/// How often the spread of the voters and the standbys are checked.
+const VOTERS_EVERY_MS: u64 = 1000;
+/// A header that a voter has passed on counts for this long. The voter repeats it at every tick while it
+/// hears the member.
+const PASSED_ON_VALID_MS: u64 = 500;
+
+impl Cluster {
+    /// Does what the leader of the metadata group has to do now. On any other node it only clears what a
+    /// leader keeps in memory.
+    pub(super) fn do_leader_duties(&mut self, now_ms: u64, out: &mut Outputs) {
+        self.withheld.keep_only(&self.registry);
+        if self.leader != Some(self.me) {
+            self.elections.clear();
+            self.rebalance = Rebalance::default();
+            self.slot_balance = SlotBalance::default();
+            self.voter_change = VoterChange::default();
+            return;
+        }
+        let registry = self.registry.clone();
+        self.elections.retain(|shard, (epoch, _)| {
+            registry
+                .shards
+                .get(shard)
+                .and_then(|r| r.pending)
+                .is_some_and(|pending| pending.epoch() == *epoch)
+        });
+        for (&shard, register) in &registry.shards {
+            match register.pending {
+                Some(Pending::Election { epoch, candidate, .. }) => {
+                    let (_, since_ms) = *self.elections.entry(shard).or_insert((epoch, now_ms));
+                    let watched_ms = now_ms.saturating_sub(since_ms);
+                    let expires_at_ms = self.lease_expires_at_ms(now_ms, shard, register, epoch);
+                    let lease_expired = expires_at_ms.is_some_and(|at_ms| now_ms >= at_ms);
+                    if let Some(at_ms) = expires_at_ms.filter(|_| !lease_expired) {
+                        out.wake_at_ms = out.wake_at_ms.min(at_ms);
+                    }
+                    let election = Election { shard, register, epoch, candidate, watched_ms, lease_expired };
+                    self.conduct_election(now_ms, election, out);
+                }
+                Some(Pending::Handover { .. }) | None => {
+                    if self.needs_election(shard, register) {
+                        let expected = register.expected();
+                        let begin = Change::BeginElection { shard, expected, candidate: None };
+                        self.propose(now_ms, begin, out);
+                    }
+                }
+            }
+        }
+        if let Some(change) =
+            self.voter_change.next_step(&detector(&registry, self, now_ms), &self.table, &self.voting)
+        {
+            self.propose(now_ms, change, out);
+        }
+        self.spread_voters(now_ms, out);
+        self.choose_standbys(now_ms, out);
+        if self.settings.rebalance_masters {
+            self.rebalance_masters(now_ms, out);
+        } else {
+            self.rebalance = Rebalance::default();
+        }
+        match self.settings.rebalance_slots_after_ms {
+            Some(calm_ms) => self.rebalance_slots(now_ms, calm_ms, out),
+            None => self.slot_balance = SlotBalance::default(),
+        }
+    }
+
+    /// Asks the driver to move this node to a master without a replica, when its own master can spare it.
+    pub(super) fn migrate_replica(&mut self, now_ms: u64, out: &mut Outputs) {
+        let to = self.settings.migration_barrier.filter(|_| self.leader.is_some()).and_then(|barrier| {
+            let timeout_ms = self.node_timeout_ms();
+            let is_healthy = |peer: &Peer| peer.health() == Health::Fine && peer.runs(now_ms, timeout_ms);
+            let is_alive = |node| node == self.me || self.table.get(node).is_some_and(is_healthy);
+            let is_up_to_date = |register: &ShardRegister, node| {
+                is_alive(node) && (register.write_ack == WriteAck::Local || register.in_sync.contains(&node))
+            };
+            new_master_for(&self.registry, self.me, is_alive, is_up_to_date, barrier)
+        });
+        if let Some(to) = self.replica_migration.step(to, now_ms) {
+            out.events.push(Event::MigrateReplica { to });
+            self.depart(now_ms, Goal::Replicate { master: to, node_is_empty: true }, None, out);
+        }
+    }
+
+    fn rebalance_masters(&mut self, now_ms: u64, out: &mut Outputs) {
+        let mut rebalance = core::mem::take(&mut self.rebalance);
+        let is_healthy = |node| self.is_healthy(now_ms, node);
+        let next = rebalance.step(&self.registry, is_healthy, now_ms, self.node_timeout_ms());
+        self.rebalance = rebalance;
+        if let Some(change) = next {
+            if let Change::BeginHandover { shard, to, .. } = change {
+                out.events.push(Event::RebalanceHandover { shard, to });
+            }
+            self.propose(now_ms, change, out);
+        }
+    }
+
+    fn rebalance_slots(&mut self, now_ms: u64, calm_ms: u64, out: &mut Outputs) {
+        let mut slot_balance = core::mem::take(&mut self.slot_balance);
+        let next = slot_balance.step(&self.registry, |node| self.is_healthy(now_ms, node), now_ms, calm_ms);
+        self.slot_balance = slot_balance;
+        if let Some((slots, shard)) = next
+            && let Some(register) = self.registry.shards.get(&shard)
+        {
+            out.orders.push(Order::MoveSlots { slots, to: register.master });
+        }
+    }
+
+    /// Whether a node is under no suspicion and can write its log.
+    fn is_healthy(&self, now_ms: u64, node: NodeId) -> bool {
+        let can_write = |at: Option<LogReport>| at.is_none_or(|at| at.can_write);
+        if node == self.me {
+            return can_write(self.positions);
+        }
+        self.table.get(node).is_some_and(|peer| {
+            peer.health() == Health::Fine
+                && peer.heard_within(now_ms, self.node_timeout_ms())
+                && can_write(peer.header.as_ref().and_then(|header| header.positions))
+        })
+    }
+
+    /// When the old master's last lease has run out; `None` while that is unknown. This node's own grants
+    /// count as well when it is a voter.
+    fn lease_expires_at_ms(
+        &mut self,
+        now_ms: u64,
+        shard: ShardId,
+        register: &ShardRegister,
+        epoch: Epoch,
+    ) -> Option<u64> {
+        // A voter that is itself the old master withholds nothing. It reports with its positions that it has
+        // stopped serving.
+        if self.registry.voters.contains(&self.me) && register.master != self.me {
+            let idle_ms = self.since_last_grant_ms(now_ms, register.master);
+            self.withheld.note(shard, epoch, self.me, idle_ms, now_ms);
+        }
+        self.withheld.expires_at_ms(&detector(&self.registry, self, now_ms), shard, epoch)
+    }
+
+    /// For how long this node has granted `master` no lease.
+    fn since_last_grant_ms(&self, now_ms: u64, master: NodeId) -> u64 {
+        let granted_ms = self.table.get(master).and_then(|peer| peer.grant_given_ms);
+        now_ms.saturating_sub(granted_ms.max(self.started_ms).unwrap_or(now_ms))
+    }
+
+    /// A voter tells the metadata leader which masters it grants no more leases, and since when.
+    pub(super) fn report_withheld_leases(&mut self, now_ms: u64, out: &mut Outputs) {
+        let registry = self.registry.clone();
+        let Some(leader) = self.leader.filter(|leader| *leader != self.me) else { return };
+        if !registry.voters.contains(&self.me) {
+            return;
+        }
+        for (&shard, register) in &registry.shards {
+            if let Some(Pending::Election { epoch, .. }) = register.pending
+                && register.master != self.me
+            {
+                let idle_ms = self.since_last_grant_ms(now_ms, register.master);
+                let body = Body::LeaseWithheld { shard, epoch, idle_ms };
+                self.send(now_ms, Destination::Node(leader), body, out);
+            }
+        }
+    }
+
+    /// A voter passes on to the metadata leader what the members of an election have reported, if the leader
+    /// suspects them. The path between them may be cut. Some voter hears both: the leader reaches a majority,
+    /// and so does a member that can lead.
+    pub(super) fn pass_on_reports(&mut self, now_ms: u64, out: &mut Outputs) {
+        let registry = self.registry.clone();
+        let Some(leader) = self.leader.filter(|leader| *leader != self.me && self.table.i_vote()) else {
+            return;
+        };
+        let timeout_ms = self.node_timeout_ms();
+        for register in registry.shards.values() {
+            let Some(Pending::Election { epoch, .. }) = register.pending else { continue };
+            let is_missed =
+                |peer: &&Peer| peer.reports.contains_key(&leader) && peer.runs(now_ms, timeout_ms);
+            let is_fenced = |header: &Header| header.positions.is_some_and(|at| at.fence >= epoch);
+            for member in register.members() {
+                let header = self.table.get(member).filter(is_missed).and_then(|peer| peer.header.clone());
+                if let Some(header) = header.filter(is_fenced) {
+                    self.send(now_ms, Destination::Node(leader), Body::PassedOn(header), out);
+                }
+            }
+        }
+    }
+
+    /// Whether the master of slots has failed and a living replica can take over, or the master has started
+    /// again with less than it had.
+    fn needs_election(&self, shard: ShardId, register: &ShardRegister) -> bool {
+        // Its fence is at the present epoch once it leads, or has won an election.
+        let lacks_writes = self.table.get(register.master).is_some_and(|peer| {
+            let at = peer.header.as_ref().and_then(|header| header.positions);
+            // Alone in sync, it leads with what a power cut has left, but not with an older directory.
+            let lacks =
+                if register.in_sync.len() > 1 { peer.lacks.is_some() } else { peer.lacks_synced.is_some() };
+            lacks && at.is_some_and(|at| at.fence < register.epoch)
+        });
+        if lacks_writes && !register.replicas.is_empty() && self.settings.compares_logs {
+            return true;
+        }
+        self.table.health(register.master) == Health::Failed
+            && self.registry.slots.owns_any(shard)
+            && register.replicas.iter().any(|replica| self.table.health(*replica) != Health::Failed)
+    }
+
+    fn conduct_election(&mut self, now_ms: u64, election: Election<'_>, out: &mut Outputs) {
+        let rules = Rules {
+            timeout_ms: self.node_timeout_ms(),
+            validity_factor: self.settings.replica_validity_factor,
+        };
+        let mut members: Vec<MemberState> =
+            election.register.members().map(|member| self.member_state(now_ms, member)).collect();
+        if self.settings.compares_logs {
+            distrust_older_master(&election, &mut members);
+        }
+        let (shard, expected) = (election.shard, election.register.expected());
+        match election.decide(&rules, &members) {
+            Decision::Promote(master) => {
+                self.propose(now_ms, Change::Promote { shard, expected, master }, out);
+            }
+            Decision::PromoteUnclean(master) => {
+                self.propose(now_ms, Change::PromoteUnclean { shard, expected, master }, out);
+            }
+            Decision::Reopen => {
+                self.propose(now_ms, Change::BeginElection { shard, expected, candidate: None }, out);
+            }
+            Decision::Wait => self.ask_for_positions(now_ms, &election, &members, out),
+        }
+    }
+
+    /// Pings members that have not reported under the election's epoch, each at most once per tick.
+    fn ask_for_positions(
+        &mut self,
+        now_ms: u64,
+        election: &Election<'_>,
+        members: &[MemberState],
+        out: &mut Outputs,
+    ) {
+        let me = self.me;
+        for member in members.iter().filter(|s| s.node != me && s.health != Health::Failed) {
+            let answered = member.positions.is_some_and(|p| p.fence >= election.epoch && p.can_write);
+            let asked_lately =
+                self.table.get(member.node).is_some_and(|peer| now_ms < peer.last_ping_ms + 100);
+            if !answered && !asked_lately {
+                self.send_ping(now_ms, member.node, out);
+            }
+        }
+    }
+
+    fn member_state(&self, now_ms: u64, node: NodeId) -> MemberState {
+        let no_failover = self.registry.nodes.get(&node).is_some_and(|record| record.no_failover);
+        if node == self.me {
+            let positions = self.my_positions(now_ms);
+            return MemberState { node, health: Health::Fine, heard: true, no_failover, positions };
+        }
+        let (peer, timeout_ms) = (self.table.get(node), self.node_timeout_ms());
+        // What a start before the recorded one reported is void: a power cut may have removed the end of its
+        // log since.
+        let recorded = self.registry.nodes.get(&node).map(|record| record.incarnation);
+        let header = peer.and_then(|peer| peer.header.as_ref());
+        let header = header.filter(|header| Some(header.incarnation) >= recorded);
+        MemberState {
+            node,
+            health: peer.map(Peer::health).unwrap_or_default(),
+            heard: peer.is_some_and(|peer| {
+                peer.runs(now_ms, timeout_ms) || peer.was_passed_on_within(now_ms, PASSED_ON_VALID_MS)
+            }),
+            no_failover,
+            positions: header.and_then(|header| header.positions).map(|at| {
+                let has = |lacks: fn(&Peer) -> bool| !self.settings.compares_logs || !peer.is_some_and(lacks);
+                LogReport {
+                    trusted: at.trusted && has(|peer| peer.lacks.is_some()),
+                    whole: at.whole && has(|peer| peer.lacks_synced.is_some()),
+                    ..at
+                }
+            }),
+        }
+    }
+
+    /// This node's Raft has stopped, or the node is about to stop, or it can vote again.
+    pub(super) fn on_can_vote(&mut self, now_ms: u64, can_vote: bool, out: &mut Outputs) {
+        if core::mem::replace(&mut self.can_vote, can_vote) != can_vote {
+            for node in self.registry.clone().other_voters(self.me) {
+                self.send_ping(now_ms, node, out);
+            }
+            self.do_leader_duties(now_ms, out);
+        }
+    }
+
+    /// The voters as they should be, as far as this node knows.
+    pub(super) fn desired_voters(&self, now_ms: u64) -> BTreeSet<NodeId> {
+        // Voters ping every node at least this often.
+        let lately_ms = VOTERS_EVERY_MS + 8 * self.registry.nodes.len() as u64;
+        let is_heard = |id| self.table.get(id).is_none_or(|peer| peer.heard_within(now_ms, lately_ms));
+        let may_spread = self.registry.voters.iter().all(|id| is_heard(*id) && self.can_vote(now_ms, *id));
+        // A node that has just died gets no vote from one that lives.
+        let can_vote = |id| self.can_vote(now_ms, id) && (!may_spread || is_heard(id));
+        desired_voters(&self.registry, can_vote, may_spread)
+    }
+
+    fn can_vote(&self, now_ms: u64, node: NodeId) -> bool {
+        let timeout_ms = self.node_timeout_ms();
+        match self.table.get(node) {
+            Some(peer) => peer.can_vote(now_ms, timeout_ms),
+            None => node == self.me && self.can_vote,
+        }
+    }
+
+    /// Passes votes on: at once when a voter cannot vote any more, and otherwise from time to time.
+    fn spread_voters(&mut self, now_ms: u64, out: &mut Outputs) {
+        let is_due = now_ms.saturating_sub(self.voters_checked_ms) >= VOTERS_EVERY_MS
+            || self.registry.voters.iter().any(|voter| !self.can_vote(now_ms, *voter));
+        if !self.registry.former_voters.is_empty() || !is_due {
+            return;
+        }
+        self.voters_checked_ms = now_ms;
+        let to = self.desired_voters(now_ms);
+        let from = self.registry.voters.clone();
+        if to != from && !to.is_empty() {
+            self.propose(now_ms, Change::SetVoters { from, to }, out);
+        }
+    }
+
+    /// Keeps the standbys of a large cluster complete, so that all other nodes are fed.
+    fn choose_standbys(&mut self, now_ms: u64, out: &mut Outputs) {
+        if now_ms.saturating_sub(self.standbys_checked_ms) < VOTERS_EVERY_MS {
+            return;
+        }
+        self.standbys_checked_ms = now_ms;
+        let (from, timeout_ms) = (self.registry.standbys.clone(), self.node_timeout_ms());
+        // A new standby must have answered. A present one stays until it is lost, also while this node has
+        // just started.
+        let is_present = |id: NodeId| from.as_ref().is_some_and(|standbys| standbys.contains(&id));
+        let is_alive = |id: NodeId| {
+            let is_usable =
+                |peer: &Peer| (peer.pong_ms.is_some() || is_present(id)) && !peer.is_lost(now_ms, timeout_ms);
+            id == self.me || self.table.get(id).is_some_and(is_usable)
+        };
+        let to = desired_standbys(&self.registry, is_alive);
+        if to != from {
+            self.propose(now_ms, Change::SetStandbys { from, to }, out);
+        }
+    }
+}
+
+/// A replica in sync never has more than the master that sent it. If it does, an older directory was put in
+/// the place of the master's, which may lack acknowledged writes. The replica may not have answered yet.
+fn distrust_older_master(election: &Election<'_>, members: &mut [MemberState]) {
+    let register = election.register;
+    let log_of =
+        |member: &MemberState| member.positions.filter(|at| at.shard == election.shard).map(|at| at.written);
+    let is_other =
+        |member: &&MemberState| member.node != register.master && register.in_sync.contains(&member.node);
+    let newest = members.iter().filter(is_other).filter_map(log_of).max();
+    for member in members.iter_mut().filter(|member| member.node == register.master) {
+        if log_of(member) < newest
+            && let Some(positions) = &mut member.positions
+        {
+            positions.trusted = false;
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! A node that is in no cluster founds one of its own: after CLUSTER RESET, and when it was forgotten, also
+//! while it was away.
+
+use alloc::string::String;
+use alloc::sync::Arc;
+
+use holdfast_ids::NodeId;
+
+use super::Cluster;
+use super::under_way::{ClosedSlots, Membership};
+use crate::interface::actions::{Order, Work};
+use crate::interface::events::Event;
+use crate::interface::requests::{AskError, ProposalError};
+use crate::interface::{GroupPart, Outputs};
+use crate::registry::Registry;
+use crate::registry::change::Outcome;
+
+/// Whether something has been so for longer than `ms`. `since_ms` keeps the time at which it began.
+fn lasts(is_so: bool, since_ms: &mut Option<u64>, now_ms: u64, ms: u64) -> bool {
+    *since_ms = since_ms.or(Some(now_ms)).filter(|_| is_so);
+    since_ms.take_if(|since_ms| now_ms - *since_ms > ms).is_some()
+}
+
+impl Cluster {
+    /// Whether this node has no part in any metadata group, because founding one has failed.
+    pub(super) fn has_no_group(&self) -> bool {
+        self.membership.group == GroupPart::None && !self.joining.is_joining()
+    }
+
+    /// Notices that this node is in no cluster. It waits for the node timeout first, because a node that
+    /// joins sees for a moment a registry without itself.
+    pub(super) fn watch_membership(&mut self, now_ms: u64, out: &mut Outputs) {
+        let (is_free, timeout_ms) = (!self.is_copy && !self.is_resetting(), self.settings.node_timeout_ms);
+        let has_no_group = self.has_no_group();
+        // It was killed, or its CLUSTER RESET failed, while its cluster forgot it.
+        let is_forgotten = self.registry.is_founded() && !self.registry.nodes.contains_key(&self.me);
+        let is_outside = is_free && (is_forgotten || has_no_group);
+        if lasts(is_outside, &mut self.membership.outside_since_ms, now_ms, timeout_ms) {
+            if !has_no_group {
+                self.on_forgotten(true, out);
+            } else if !core::mem::replace(&mut self.membership.is_founding, true) {
+                out.orders.push(Order::Found);
+            }
+        }
+        // After a long absence no leader sends this node the registry any more.
+        let is_leaderless = is_free && self.membership.group == GroupPart::Leaderless;
+        if lasts(is_leaderless, &mut self.membership.leaderless_since_ms, now_ms, timeout_ms)
+            && self.membership.question.is_none()
+        {
+            self.membership.question = Some(self.order_work(Work::AskWhetherForgotten, out));
+        }
+    }
+
+    pub(super) fn on_forgotten(&mut self, is_so: bool, out: &mut Outputs) {
+        if is_so {
+            out.events.push(Event::ForgottenWhileAway);
+            self.start_again(out);
+        }
+    }
+
+    /// This node is out of its cluster: it sets its data aside and founds another one.
+    pub(super) fn start_again(&mut self, out: &mut Outputs) {
+        let hard = self.note_reset_has_left();
+        if !core::mem::replace(&mut self.membership.is_founding, true) {
+            out.orders.push(Order::StartAgain { hard });
+        }
+    }
+
+    pub(super) fn on_founded(
+        &mut self,
+        now_ms: u64,
+        node: NodeId,
+        registry: Arc<Registry>,
+        out: &mut Outputs,
+    ) {
+        (self.membership, self.closed_slots) = (Membership::default(), ClosedSlots::default());
+        // Its keys were set aside, and a MEET may come before the next tick says so. A join looks at the
+        // slots.
+        self.holds_keys = false;
+        self.end_departures(&Ok(Outcome::Done), out);
+        self.fail_meets(&AskError::StartedAgain, out);
+        if node == self.me {
+            return self.on_registry(now_ms, registry, out);
+        }
+        let unknown =
+            AskError::NotMade(ProposalError::OutcomeUnknown("this node was reset meanwhile".into()));
+        out.answers.extend(self.proposed_for.values().map(|ticket| (*ticket, Err(unknown.clone()))));
+        self.fail_users_waits(out);
+        *self = Self::new(node, self.myself.clone(), self.settings, registry, self.rng.next_u64());
+        (self.started_ms, self.starting_since_ms) = (Some(now_ms), Some(now_ms));
+        self.report_role(now_ms, out);
+        self.refresh_view(now_ms, out);
+    }
+
+    /// [`Cluster::watch_membership`] tries again.
+    pub(super) fn on_not_founded(&mut self, why: String, out: &mut Outputs) {
+        // The slots stay closed: the cluster may have removed this node.
+        (self.membership.is_founding, self.closed_slots) = (false, ClosedSlots::default());
+        self.end_departures(&Err(AskError::Failed(why)), out);
+    }
+}

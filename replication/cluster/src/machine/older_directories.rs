@@ -1,0 +1,117 @@
+//! A snapshot of a running node has the same starts as the node. If it is put back, only the log shows its
+//! age. A master with replicas in sync compares its log with theirs. For a master that is alone in sync the
+//! voters are the witnesses: they remember how much of its log was on its disk, also when they start again
+//! themselves, and tell it with their answer to its first ping.
+
+use alloc::collections::BTreeMap;
+
+use holdfast_ids::{LogPoint, NodeId};
+
+use super::{Cluster, detector};
+use crate::election::may_begin::is_elected;
+use crate::gossip::message::{Header, SyncedLog};
+use crate::gossip::view::Health;
+use crate::interface::Outputs;
+use crate::registry::change::Change;
+
+/// A master that has started again waits for this time for members in sync that do not answer. Its writes
+/// would wait for them anyway.
+const COMPARE_LOGS_MS: u64 = 2000;
+
+impl Cluster {
+    /// What a voter has to remember through its own restart ([`crate::Input::Remembered`]): the logs of the
+    /// masters that are alone in sync.
+    pub fn to_remember(&self) -> BTreeMap<NodeId, SyncedLog> {
+        let lone = self
+            .registry
+            .shards
+            .values()
+            .filter(|register| self.table.i_vote() && register.in_sync.len() == 1);
+        let synced = |master: NodeId| {
+            self.remembered.get(&master).copied().or_else(|| self.table.get(master)?.synced())
+        };
+        lone.filter_map(|register| Some((register.master, synced(register.master)?))).collect()
+    }
+
+    /// Takes in what a member's message says about older directories. Must be called before the message is
+    /// recorded.
+    pub(super) fn compare_with_remembered(&mut self, header: &Header) {
+        if let Some(peer) = self.table.get_mut(header.sender) {
+            peer.lacks_synced = peer.lacks_synced.max(self.remembered.remove(&header.sender));
+        }
+        // Once this node has a role, an answer may be about a log that it has given up or gone beyond.
+        if let (Some(end), Some(mine), None) = (header.remembers, self.positions, self.reported_role) {
+            self.had_synced = self.had_synced.max(Some(SyncedLog { shard: mine.shard, end }));
+        }
+    }
+
+    /// Whether this node is in sync by the register, and its log lacks what a voter has heard to be on its
+    /// disk. A log that an operator has given up (`holdfast salvage`) has no end.
+    pub(super) fn is_older_than_remembered(&self) -> bool {
+        let mine =
+            self.positions.filter(|mine| mine.written != LogPoint::default() || mine.durable_lsn.0 == 0);
+        let lacks = mine.zip(self.had_synced).is_some_and(|(mine, synced)| mine.lacks(synced));
+        let is_in_sync = || {
+            self.registry.shard_of(self.me).is_some_and(|(_, register)| register.in_sync.contains(&self.me))
+        };
+        lacks && self.settings.compares_logs && is_in_sync()
+    }
+
+    /// Whether this master should not have its new start recorded yet. If its directory is an older one, an
+    /// election has to begin first, so that the newer directory can come back
+    /// (`ShardRegister::last_acknowledging_start`). Safety does not
+    /// depend on that, and the others may reach this node only once it is recorded. So the wait has an end.
+    pub(super) fn delays_own_start(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
+        let registry = self.registry.clone();
+        let (Some((shard, register)), Some(mine)) = (registry.shard_of(self.me), self.my_positions(now_ms))
+        else {
+            return false;
+        };
+        if register.master != self.me || register.is_electing() || !registry.serves_slots(self.me) {
+            return false;
+        }
+        let waited_ms = now_ms.saturating_sub(*self.unrecorded_ms.get_or_insert(now_ms));
+        if !mine.outdated {
+            return waited_ms < COMPARE_LOGS_MS
+                && !detector(&registry, self, now_ms).has_majority(&self.table);
+        }
+        self.propose(
+            now_ms,
+            Change::BeginElection { shard, expected: register.expected(), candidate: None },
+            out,
+        );
+        waited_ms < COMPARE_LOGS_MS + self.node_timeout_ms()
+    }
+
+    /// Whether this node, which is to lead after a start, has no less than the voters remember and the others
+    /// in sync have. Their logs are never longer than that of the master that wrote them, unless its
+    /// directory was replaced by an older one. Then an election decides. Members that do not answer are
+    /// waited for only for a moment.
+    pub(super) fn has_newest_log(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
+        let registry = self.registry.clone();
+        let since_ms = *self.recorded_ms.get_or_insert(now_ms);
+        let (Some((shard, register)), Some(mine)) = (registry.shard_of(self.me), self.positions) else {
+            return true;
+        };
+        if is_elected(register, &mine)
+            || mine.shard != shard
+            || self.reported_role.is_some()
+            || !self.settings.compares_logs
+        {
+            return true;
+        }
+        let log_of = |node: &NodeId| {
+            let header = self.table.get(*node)?.header.as_ref()?;
+            header.positions.filter(|at| at.shard == shard).map(|at| at.written)
+        };
+        let others = || register.in_sync.iter().filter(|node| **node != self.me);
+        if self.is_older_than_remembered() || others().any(|node| log_of(node) > Some(mine.written)) {
+            let expected = register.expected();
+            self.propose(now_ms, Change::BeginElection { shard, expected, candidate: None }, out);
+            return false;
+        }
+        let is_known = |node: &NodeId| log_of(node).is_some() || self.table.health(*node) != Health::Fine;
+        detector(&registry, self, now_ms).has_majority(&self.table)
+            && (others().all(is_known) || now_ms.saturating_sub(since_ms) >= COMPARE_LOGS_MS)
+    }
+}

@@ -1,0 +1,102 @@
+//! What clients ask of the core, the work that the core orders for it, and the answers.
+
+use alloc::string::String;
+
+use super::Cluster;
+use super::under_way::Goal;
+use super::users_lease::UsersWait;
+use crate::interface::Outputs;
+use crate::interface::actions::{Done, Job, Order, Work};
+use crate::interface::events::Event;
+use crate::interface::requests::{Answer, Ask, AskError, Ticket};
+use crate::registry::change::{Change, Outcome, Refusal};
+
+impl Cluster {
+    pub(super) fn on_ask(&mut self, now_ms: u64, ticket: Ticket, ask: Ask, out: &mut Outputs) {
+        let goal = match ask {
+            Ask::Change(Change::ForgetNode { node, by }) if by == self.me => Goal::Forget { node },
+            Ask::Change(Change::Replicate { node, master, node_is_empty }) if node == self.me => {
+                Goal::Replicate { master, node_is_empty }
+            }
+            Ask::Reset { hard } => Goal::Reset { hard },
+            Ask::LeaveInSyncSet => Goal::LeaveInSyncSet,
+            Ask::PassVoteOn => Goal::PassVoteOn,
+            Ask::AwaitUsers { version } => {
+                return self.users_waits.push(UsersWait::new(ticket, version, now_ms));
+            }
+            Ask::Change(change) => return self.propose_for(Some(ticket), change, out),
+            Ask::Meet(_) if self.joining.has_failed() => {
+                return out.answer(Some(ticket), Err(Refusal::Joining.into()));
+            }
+            Ask::Meet(target) => {
+                self.meeting_for.push((target.clone(), ticket));
+                self.joining.meet(target, self.rng.next_u64());
+                return self.send_meets(now_ms, out);
+            }
+            Ask::Failover(kind) => {
+                let begun = self.on_failover(now_ms, kind, out);
+                return out.answer(Some(ticket), begun.map(|()| Outcome::Done).map_err(AskError::from));
+            }
+        };
+        self.depart(now_ms, goal, Some(ticket), out);
+        self.step_departures(now_ms, None, out);
+    }
+
+    /// Orders work whose result comes back as [`crate::Input::Done`].
+    pub(super) fn order_work(&mut self, work: Work, out: &mut Outputs) -> Job {
+        self.last_job = Job(self.last_job.0.wrapping_add(1));
+        out.orders.push(Order::Do(self.last_job, work));
+        self.last_job
+    }
+
+    /// Proposes a change, whose outcome is the answer.
+    pub(super) fn propose_for(&mut self, ticket: Option<Ticket>, change: Change, out: &mut Outputs) {
+        let job = self.order_work(Work::Propose(change), out);
+        self.proposed_for.extend(ticket.map(|ticket| (job, ticket)));
+    }
+
+    /// Passes the result of work to the part that has ordered it. That part may have lost interest.
+    pub(super) fn on_done(&mut self, now_ms: u64, job: Job, done: Done, out: &mut Outputs) {
+        let is_this = |waited: &mut Job| *waited == job;
+        if let (Some(ticket), Done::Decided(decided)) = (self.proposed_for.remove(&job), &done) {
+            out.answer(Some(ticket), decided.clone().map_err(AskError::NotMade));
+        } else if self.in_sync_set.proposal.take_if(is_this).is_some() {
+            // The registry shows the outcome.
+        } else if self.membership.question.take_if(is_this).is_some() {
+            self.on_forgotten(done == Done::Forgotten(true), out);
+        } else if self.closed_slots.is_closing_to_join(job) {
+            self.on_closed_to_join(now_ms, &done, out);
+        } else {
+            self.step_departures(now_ms, Some((job, done)), out);
+        }
+    }
+
+    /// Answers the MEETs whose outcome is among the news of this step.
+    pub(super) fn answer_meets(&mut self, out: &mut Outputs) {
+        for event in &out.events {
+            let (target, answer): (_, Answer) = match event {
+                Event::Met { target } => (target, Ok(Outcome::Done)),
+                Event::MeetFailed { target, refusal } => {
+                    let no_answer = || AskError::NoAnswer(target.clone());
+                    (target, Err(refusal.clone().map_or_else(no_answer, AskError::Refused)))
+                }
+                _ => continue,
+            };
+            let asked = self.meeting_for.extract_if(.., |(met, _)| met == target);
+            out.answers.extend(asked.map(|(_, ticket)| (ticket, answer.clone())));
+        }
+    }
+
+    /// Answers all MEETs with this error.
+    pub(super) fn fail_meets(&mut self, error: &AskError, out: &mut Outputs) {
+        out.answers.extend(self.meeting_for.drain(..).map(|(_, ticket)| (ticket, Err(error.clone()))));
+    }
+
+    pub(super) fn on_join_failed(&mut self, now_ms: u64, why: &str, out: &mut Outputs) {
+        self.joining.on_join_failed(now_ms);
+        self.fail_meets(
+            &AskError::Failed(String::from("This node cannot leave its own cluster: ") + why),
+            out,
+        );
+    }
+}

@@ -1,0 +1,232 @@
+//! What the core does for its own shard: it reports where its log stands, and begins and carries out
+//! failovers that were asked for.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use holdfast_ids::NodeId;
+
+use super::{Cluster, detector};
+use crate::election::handover::{
+    MasterStep, ReplicaStep, election_when_log_fails, handover_to_best_replica, may_fail_over,
+};
+use crate::gossip::message::LogReport;
+use crate::gossip::view::Health;
+use crate::in_sync::WriteAck;
+use crate::interface::actions::Order;
+use crate::interface::events::Event;
+use crate::interface::requests::Failover;
+use crate::interface::{Destination, Outputs};
+use crate::registry::change::{Change, Refusal};
+use crate::registry::shard_config::Pending;
+
+impl Cluster {
+    pub(super) fn on_positions(&mut self, now_ms: u64, positions: LogReport, out: &mut Outputs) {
+        let before = self.positions.replace(positions).filter(|before| before.shard == positions.shard);
+        self.was_member |= self.is_in_shard_of_its_data();
+        self.hand_over_if_log_fails(now_ms, out);
+        let registry = self.registry.clone();
+        let Some((shard, register)) = registry.shard_of(self.me) else { return };
+        let Some(Pending::Election { epoch, .. }) = register.pending else { return };
+        // Two reports are news: that this node has stopped serving, and later that its whole log is on its
+        // disk. A member that will be alone in sync does not win before the second one.
+        let progress =
+            |at: LogReport| (at.fence >= epoch, at.fence >= epoch && at.durable_lsn >= at.written.lsn);
+        let is_news =
+            positions.shard == shard && before.map(progress).unwrap_or_default() < progress(positions);
+        if is_news {
+            // The metadata leader needs to know at once, and so does any voter, which may be the next leader.
+            let leader = self.leader.filter(|leader| *leader != self.me && !registry.voters.contains(leader));
+            for node in registry.other_voters(self.me).chain(leader) {
+                self.send_ping(now_ms, node, out);
+            }
+        }
+        self.do_leader_duties(now_ms, out);
+    }
+
+    pub(super) fn on_failover(
+        &mut self,
+        now_ms: u64,
+        kind: Failover,
+        out: &mut Outputs,
+    ) -> Result<(), Refusal> {
+        let registry = self.registry.clone();
+        if kind == Failover::MasterStops {
+            let begin = if self.cannot_write() {
+                election_when_log_fails(&registry, self.me, |node| self.positions_of_successor(now_ms, node))?
+            } else {
+                handover_to_best_replica(&registry, self.me, |node| self.positions_if_healthy(now_ms, node))?
+            };
+            self.propose(now_ms, begin, out);
+            return Ok(());
+        }
+        if let Failover::AcceptLoss { only_asks } = kind {
+            return self.accept_loss(now_ms, only_asks);
+        }
+        let (shard, register) = may_fail_over(&registry, self.me)?;
+        if !detector(&registry, self, now_ms).has_majority(&self.table) {
+            return Err(Refusal::NoMajority);
+        }
+        if self.cannot_write() {
+            return Err(Refusal::FailoverCannotWrite);
+        }
+        match kind {
+            Failover::Graceful if self.table.health(register.master) != Health::Fine => {
+                Err(Refusal::FailoverMasterDown)
+            }
+            Failover::Graceful if register.pending.is_some() => Err(Refusal::ElectionUnderWay(shard)),
+            Failover::Graceful => {
+                self.replica_side.ask(shard, now_ms);
+                Ok(())
+            }
+            _ if register.write_ack == WriteAck::InSync && !register.in_sync.contains(&self.me) => {
+                Err(Refusal::FailoverOutOfSync { in_sync: self.addresses(register.in_sync.iter()) })
+            }
+            _ => {
+                self.forced_failover.ask(shard, register.epoch, false, now_ms);
+                Ok(())
+            }
+        }
+    }
+
+    /// Lets this node lead although it lacks acknowledged writes, unless another member may have them, or has
+    /// more of them.
+    fn accept_loss(&mut self, now_ms: u64, only_asks: bool) -> Result<(), Refusal> {
+        let registry = self.registry.clone();
+        let (shard, register) = registry.shard_of(self.me).ok_or(Refusal::UnknownNode(self.me))?;
+        if register.master == self.me && !matches!(register.pending, Some(Pending::Election { .. })) {
+            return Err(Refusal::NothingToAccept);
+        }
+        if !detector(&registry, self, now_ms).has_majority(&self.table) {
+            return Err(Refusal::NoMajority);
+        }
+        if self.cannot_write() {
+            return Err(Refusal::FailoverCannotWrite);
+        }
+        let positions = |node: NodeId| self.positions_of(now_ms, node);
+        let is_alive = |node: NodeId| node == self.me || self.table.health(node) != Health::Failed;
+        let has_lost = |at: LogReport| at.shard == shard && (!at.whole || !at.trusted);
+        let may_have_all = |node: &&NodeId| is_alive(**node) && !positions(**node).is_some_and(has_lost);
+        let members = self.addresses(register.in_sync.iter().filter(may_have_all));
+        if !members.is_empty() {
+            return Err(Refusal::LossNotNeeded { members });
+        }
+        let rank = |node: NodeId| {
+            let at = positions(node).filter(|at| at.shard == shard && at.can_write)?;
+            Some((at.whole || at.outdated, at.freshness()))
+        };
+        let is_fresher = |node: &NodeId| is_alive(*node) && rank(*node) > rank(self.me);
+        if let Some(fresher) = register.members().find(is_fresher)
+            && let Some(record) = registry.nodes.get(&fresher)
+        {
+            return Err(Refusal::FresherMember { address: record.address.shown() });
+        }
+        if !only_asks {
+            self.forced_failover.ask(shard, register.epoch, true, now_ms);
+        }
+        Ok(())
+    }
+
+    fn addresses<'a>(&self, nodes: impl Iterator<Item = &'a NodeId>) -> Vec<String> {
+        nodes.filter_map(|node| Some(self.registry.nodes.get(node)?.address.shown())).collect()
+    }
+
+    fn cannot_write(&self) -> bool {
+        self.positions.is_some_and(|at| !at.can_write)
+    }
+
+    /// The positions that `node` last reported, however long ago.
+    pub(super) fn positions_of(&self, now_ms: u64, node: NodeId) -> Option<LogReport> {
+        match node == self.me {
+            true => self.my_positions(now_ms),
+            false => self.table.get(node)?.header.as_ref()?.positions,
+        }
+    }
+
+    /// The positions that `node` last reported; `None` when it is suspected or was not heard lately.
+    fn positions_if_healthy(&self, now_ms: u64, node: NodeId) -> Option<LogReport> {
+        let timeout_ms = self.node_timeout_ms();
+        let peer = self.table.get(node)?;
+        let is_healthy = peer.health() == Health::Fine && peer.heard_within(now_ms, timeout_ms);
+        peer.header.as_ref().filter(|_| is_healthy)?.positions
+    }
+
+    /// The positions of a member that may have everything this node acknowledged. Under `write-ack local` the
+    /// in-sync set is not kept up to date, so the member must have everything that is written here.
+    fn positions_of_successor(&self, now_ms: u64, node: NodeId) -> Option<LogReport> {
+        let written = self.positions.map(|at| at.written);
+        let is_kept = self.settings.write_ack == WriteAck::InSync;
+        self.positions_if_healthy(now_ms, node).filter(|at| is_kept || Some(at.written) >= written)
+    }
+
+    /// A master that cannot write its log hands over at once. When no member can take over, it stays master
+    /// and serves reads.
+    pub(super) fn hand_over_if_log_fails(&mut self, now_ms: u64, out: &mut Outputs) {
+        if !self.cannot_write() || !self.registry.serves_slots(self.me) {
+            return;
+        }
+        let registry = self.registry.clone();
+        if let Ok(begin) =
+            election_when_log_fails(&registry, self.me, |node| self.positions_of_successor(now_ms, node))
+        {
+            let is_news = self.proposed.iter().all(|(proposed, _)| *proposed != begin);
+            if is_news && let Change::BeginElection { shard, candidate: Some(to), .. } = begin {
+                out.events.push(Event::CannotWriteLog { shard, to });
+            }
+            self.propose(now_ms, begin, out);
+        }
+    }
+
+    /// A master has its shard's register follow its own `unclean-failover`. While a shard has no running
+    /// master, the register keeps its value.
+    pub(super) fn update_unclean_failover(&mut self, now_ms: u64, out: &mut Outputs) {
+        let registry = self.registry.clone();
+        let Some((shard, register)) = registry.shard_of(self.me) else { return };
+        let allowed = self.settings.unclean_failover;
+        if register.master == self.me && register.pending.is_none() && register.unclean_failover != allowed {
+            let expected = register.expected();
+            self.propose(now_ms, Change::SetUncleanFailover { shard, expected, allowed }, out);
+        }
+    }
+
+    pub(super) fn step_handovers(&mut self, now_ms: u64, out: &mut Outputs) {
+        let registry = self.registry.clone();
+        let planned = self.replica_side.step(&registry, self.me, self.positions, now_ms);
+        let forced = self.forced_failover.step(&registry, self.me, now_ms);
+        for step in [planned, forced] {
+            match step {
+                ReplicaStep::Wait => {}
+                ReplicaStep::Propose(change) => self.propose(now_ms, change, out),
+                ReplicaStep::GaveUp(shard) => out.events.push(Event::HandoverFailed { shard }),
+            }
+        }
+        match self.master_side.step(&registry, self.me, now_ms) {
+            MasterStep::Wait => {}
+            MasterStep::Pause { shard, epoch, to } => {
+                out.orders.push(Order::PauseWrites { shard, epoch, to })
+            }
+            MasterStep::Send(to, body) => self.send(now_ms, Destination::Node(to), body, out),
+            MasterStep::Propose(change) => self.propose(now_ms, change, out),
+            MasterStep::Resume(shard) => out.orders.push(Order::ResumeWrites { shard }),
+        }
+    }
+
+    /// This node's positions as it reports them to others. Of the time for which the stream has been down,
+    /// only the part before the master fell silent counts. So a long election makes no replica too stale to
+    /// win it. A node that most voters do not answer would get no lease, so it is as useless as a master as
+    /// one that cannot write.
+    pub(super) fn my_positions(&self, now_ms: u64) -> Option<LogReport> {
+        let mut positions = self.positions?;
+        positions.can_write &= !self.is_cut_off(now_ms);
+        if positions.whole && self.is_older_than_remembered() {
+            (positions.whole, positions.outdated) = (false, true);
+        }
+        let master = self.registry.shard_of(self.me).map(|(_, register)| register.master);
+        if let Some(peer) = master.and_then(|master| self.table.get(master)) {
+            let silent_since = peer.pong_ms.unwrap_or(peer.known_since_ms);
+            positions.stream_down_ms =
+                positions.stream_down_ms.saturating_sub(now_ms.saturating_sub(silent_since));
+        }
+        Some(positions)
+    }
+}

@@ -1,0 +1,115 @@
+//! What the core has begun and not finished. The files of the same names in `cluster/` take each further.
+
+use alloc::vec::Vec;
+
+use holdfast_ids::NodeId;
+
+use crate::interface::GroupPart;
+use crate::interface::actions::Job;
+use crate::interface::requests::{AskError, Ticket};
+use crate::registry::change::Change;
+
+/// Who leaves what.
+#[derive(Clone, Copy, Debug)]
+pub enum Goal {
+    /// This node leaves its cluster. With `hard` it takes a new id.
+    Reset { hard: bool },
+    /// Another node leaves the cluster.
+    Forget { node: NodeId },
+    /// This node joins another shard, and keeps nothing of its data.
+    Replicate { master: NodeId, node_is_empty: bool },
+    /// This replica, which is about to stop, leaves the in-sync set.
+    LeaveInSyncSet,
+    /// This node, which is about to stop, gives up its vote.
+    PassVoteOn,
+}
+
+/// What a departure waits for.
+#[derive(Clone, Debug)]
+pub enum Stage {
+    /// The time of its next attempt.
+    Pause { until_ms: u64 },
+    /// The closed slots. `is_master` is what this node was before.
+    ClosingSlots { is_master: bool },
+    /// The answer of `asked`. `others` may have the data, too.
+    Probing { asked: NodeId, others: Vec<NodeId> },
+    /// That the metadata group can do without the vote.
+    MovingVote,
+    /// That the master has this replica dropped.
+    LeavingInSyncSet,
+    /// That another node has this one's vote.
+    PassingVote,
+    /// The outcome of the removal.
+    Removing,
+    /// Whether this node was forgotten and does not know it yet. If not, the reset ends with this error.
+    AskingWhetherForgotten(AskError),
+    /// That this node has founded a cluster of its own.
+    StartingAgain,
+}
+
+/// One departure under way.
+#[derive(Debug)]
+pub struct Departure {
+    pub goal: Goal,
+    /// Who gets the answer; `None` when the core has begun it by itself.
+    pub ticket: Option<Ticket>,
+    pub since_ms: u64,
+    pub stage: Stage,
+    /// The work of the driver that it waits for.
+    pub job: Option<Job>,
+    /// The change by which this node is reset, as the register was before the checks.
+    pub removal: Option<Change>,
+    /// That change was proposed, and may still be made.
+    pub is_undecided: bool,
+}
+
+/// Whether the core has had the slots closed.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct ClosedSlots {
+    /// [`Work::CloseSlots`] was ordered, and [`Order::OpenSlots`] not since.
+    pub is_ordered: bool,
+    pub to_join: ToJoin,
+}
+
+/// How far the slots are closed for joining another cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum ToJoin {
+    #[default]
+    Open,
+    Closing(Job),
+    ClosedAndEmpty,
+}
+
+impl ClosedSlots {
+    pub fn is_closing_to_join(&self, job: Job) -> bool {
+        self.to_join == ToJoin::Closing(job)
+    }
+}
+
+/// What speaks for this node being in no cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Membership {
+    pub group: GroupPart,
+    pub outside_since_ms: Option<u64>,
+    pub leaderless_since_ms: Option<u64>,
+    /// Other members are being asked whether this node was forgotten.
+    pub question: Option<Job>,
+    /// The driver was told to found a cluster, and has not answered yet.
+    pub is_founding: bool,
+}
+
+impl Default for Membership {
+    fn default() -> Self {
+        let group = GroupPart::HearsLeader;
+        Self { group, outside_since_ms: None, leaderless_since_ms: None, question: None, is_founding: false }
+    }
+}
+
+/// A master's changes of the in-sync set.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct InSyncSet {
+    /// A change that is proposed and not decided yet.
+    pub proposal: Option<Job>,
+    /// When this node last was the master of slots without a lease.
+    pub without_lease_ms: u64,
+}

@@ -1,0 +1,194 @@
+//! When a change of the users may be answered: once no node goes by the old rules any more.
+//!
+//! A voter that answers a ping also confirms that its sender has the newest users that the voter knows. A
+//! node relies on its users for one node timeout from the moment when it sent pings that a majority of the
+//! voters has confirmed. After that it serves no data.
+//!
+//! So the node that has made a change waits, for each other node, until one of these is true:
+//! * That node has shown the new version.
+//! * A majority of the voters has the new version, and has confirmed nothing else to that node for an eighth
+//!   longer than a node timeout. Voters report how long a suspected node has been silent, so one that has
+//!   been gone for long delays nothing.
+//!
+//! The node timeout is used, and not the much shorter lease of a master, because every node pings the voters
+//! often enough for it anyway. The price is a slow change while a node has only just fallen silent.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use holdfast_ids::NodeId;
+
+use crate::gossip::failure_detector::Detector;
+use crate::gossip::message::{Header, NodeReport};
+use crate::gossip::node_table::NodeTable;
+use crate::interface::requests::Ticket;
+use crate::registry::Registry;
+use crate::registry::durations::expired_after_ms;
+
+/// A node that lacks a confirmation, or waits for other nodes, pings this often at least.
+const ASK_AGAIN_MS: u64 = 200;
+/// The first pause of a node that waits for others. It doubles.
+const FIRST_PAUSE_MS: u64 = 4;
+
+/// For how long this node may rely on its users, and what it confirms to others as a voter.
+#[derive(Clone, Debug, Default)]
+pub struct UsersLease {
+    until_ms: u64,
+    /// Another node has shown that the cluster has users, which this node's registry may lack.
+    has_heard_of_users: bool,
+    /// Nothing is confirmed to a node with an older registry than this.
+    needed_version: u64,
+    /// Until then other nodes may rely on former voters, or on a former node timeout.
+    former_until_ms: u64,
+    /// Until then a node that was removed from the cluster, and does not know it, may rely on its users.
+    removed_until_ms: u64,
+}
+
+impl UsersLease {
+    /// Begins for a node that has just started, or has come into another cluster. What was before is unknown.
+    pub fn new(detector: &Detector<'_>) -> Self {
+        let former_until_ms = detector.now_ms + expired_after_ms(detector.timeout_ms);
+        Self { needed_version: detector.registry.version, former_until_ms, ..Self::default() }
+    }
+
+    /// Takes in a newer registry of the same cluster.
+    pub fn follow(&mut self, before: &Detector<'_>, now: &Detector<'_>) {
+        let voters = |registry: &Registry| (registry.voters_version, registry.group_may_follow());
+        let has_other_terms =
+            voters(before.registry) != voters(now.registry) || before.timeout_ms != now.timeout_ms;
+        if has_other_terms {
+            let longest_ms = before.timeout_ms.max(now.timeout_ms);
+            self.former_until_ms = self.former_until_ms.max(now.now_ms + expired_after_ms(longest_ms));
+        }
+        if before.registry.nodes.keys().any(|node| !now.registry.nodes.contains_key(node)) {
+            // The voters may learn of it a little later than this node.
+            self.removed_until_ms = now.now_ms + expired_after_ms(before.timeout_ms) + ASK_AGAIN_MS;
+        }
+        if has_other_terms || before.registry.users.version != now.registry.users.version {
+            self.needed_version = now.registry.version;
+        }
+    }
+
+    /// Whether this node, as a voter, confirms the users of the node that has sent `asking`.
+    pub fn may_confirm(&self, asking: &Header) -> bool {
+        asking.registry_version >= self.needed_version
+    }
+
+    /// Takes in the header of a member's message.
+    pub fn on_header(&mut self, header: &Header) {
+        self.has_heard_of_users |= header.users_version > 0;
+    }
+
+    /// Counts the confirmations again. This node's start must be recorded: before that its registry may be
+    /// older than one that it has shown.
+    pub fn renew(&mut self, detector: &Detector<'_>, table: &NodeTable) {
+        let of_voter = |voter: NodeId| match voter == detector.me {
+            true => Some(detector.now_ms),
+            false => table.get(voter)?.users_confirmed_ms,
+        };
+        let since_ms = sorted_of_voters(detector.registry, of_voter)
+            .into_iter()
+            .nth_back(detector.registry.majority() - 1);
+        self.until_ms = self.until_ms.max(since_ms.map_or(0, |since_ms| since_ms + detector.timeout_ms));
+    }
+
+    /// Until when this node may rely on its users. There is no end while it knows of none in the registry.
+    pub fn until_ms(&self, registry: &Registry) -> u64 {
+        if self.has_heard_of_users || registry.users.version > 0 { self.until_ms } else { u64::MAX }
+    }
+
+    /// The voters to ask now, because the usual pings have not renewed the lease.
+    pub fn due_renewals(&self, detector: &Detector<'_>, table: &NodeTable) -> Vec<NodeId> {
+        let is_due = |voter: &NodeId| {
+            table
+                .get(*voter)
+                .is_some_and(|peer| detector.now_ms.saturating_sub(peer.last_ping_ms) >= ASK_AGAIN_MS)
+        };
+        match self.until_ms(detector.registry) < detector.now_ms + detector.timeout_ms / 2 {
+            true => detector.registry.other_voters(detector.me).filter(is_due).collect(),
+            false => Vec::new(),
+        }
+    }
+}
+
+/// The times that voters have, ascending.
+fn sorted_of_voters(registry: &Registry, of_voter: impl Fn(NodeId) -> Option<u64>) -> Vec<u64> {
+    let mut times: Vec<u64> = registry.voters.iter().copied().filter_map(of_voter).collect();
+    times.sort_unstable();
+    times
+}
+
+/// Waits until no node goes by older users than those of one version.
+#[derive(Clone, Debug)]
+pub struct UsersWait {
+    /// Who waits.
+    pub ticket: Ticket,
+    version: u64,
+    began_ms: u64,
+    /// When each node was first seen with the version.
+    shown_ms: BTreeMap<NodeId, u64>,
+    /// By a node that had the version, and by a node that it suspects: when it last heard that one.
+    heard_ms: BTreeMap<(NodeId, NodeId), u64>,
+    /// When the nodes that are missing are asked again.
+    pub ask_at_ms: u64,
+}
+
+impl UsersWait {
+    /// Begins to wait.
+    pub fn new(ticket: Ticket, version: u64, now_ms: u64) -> Self {
+        let (shown_ms, heard_ms) = Default::default();
+        Self { ticket, version, began_ms: now_ms, shown_ms, heard_ms, ask_at_ms: now_ms }
+    }
+
+    /// Takes in a member's ping or pong.
+    pub fn on_gossip(&mut self, header: &Header, reports: &[NodeReport], now_ms: u64) {
+        if header.users_version < self.version {
+            return;
+        }
+        self.shown_ms.entry(header.sender).or_insert(now_ms);
+        // A node that was never heard may have been heard by an earlier start of the sender.
+        for report in reports.iter().filter(|report| report.suspected && report.idle_ms != u64::MAX) {
+            self.heard_ms
+                .entry((header.sender, report.node))
+                .or_insert(now_ms.saturating_sub(report.idle_ms));
+        }
+    }
+
+    /// The nodes to ping now.
+    pub fn due_pings(&mut self, now_ms: u64, table: &NodeTable) -> Vec<NodeId> {
+        if now_ms < self.ask_at_ms {
+            return Vec::new();
+        }
+        self.ask_at_ms = now_ms + (now_ms - self.began_ms).clamp(FIRST_PAUSE_MS, ASK_AGAIN_MS);
+        table.ids().iter().copied().filter(|node| !self.shown_ms.contains_key(node)).collect()
+    }
+
+    /// Whether no node goes by older users any more.
+    pub fn is_over(&mut self, lease: &UsersLease, detector: &Detector<'_>, table: &NodeTable) -> bool {
+        let Detector { me, registry, now_ms, timeout_ms } = *detector;
+        if registry.users.version < self.version || now_ms < lease.removed_until_ms {
+            return false;
+        }
+        self.shown_ms.entry(me).or_insert(now_ms);
+        let has_lapsed = |node: NodeId| {
+            let last_confirmed_ms = |voter: NodeId| {
+                let heard_ms = match voter == me {
+                    true => table.get(node).and_then(|peer| peer.heard_ms),
+                    false => self.heard_ms.get(&(voter, node)).copied(),
+                };
+                Some(heard_ms.unwrap_or(u64::MAX).min(*self.shown_ms.get(&voter)?))
+            };
+            let since_ms =
+                sorted_of_voters(registry, last_confirmed_ms).get(registry.majority() - 1).copied();
+            registry.group_may_follow()
+                && now_ms > lease.former_until_ms
+                && since_ms.is_some_and(|since_ms| now_ms > since_ms + expired_after_ms(timeout_ms))
+        };
+        registry.nodes.keys().all(|node| self.shown_ms.contains_key(node) || has_lapsed(*node))
+    }
+
+    /// Whether it has taken so long that this node is most likely cut off itself.
+    pub fn is_given_up(&self, detector: &Detector<'_>) -> bool {
+        detector.now_ms - self.began_ms > 3 * expired_after_ms(detector.timeout_ms)
+    }
+}

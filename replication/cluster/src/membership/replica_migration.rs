@@ -1,0 +1,151 @@
+//! `cluster-allow-replica-migration`: a master of slots without a living replica gets one from a shard that
+//! has enough. Pure. Every replica decides for itself, and all replicas that see the same state choose the
+//! same one. That replica moves as by CLUSTER REPLICATE, so its master lets it out of the in-sync set first.
+
+use core::cmp::Reverse;
+
+use holdfast_ids::NodeId;
+
+use crate::registry::Registry;
+use crate::registry::shard_config::ShardRegister;
+
+/// How long a master must have been without a replica. A replica that only starts again is back by then.
+pub const WITHOUT_REPLICA_MS: u64 = 10_000;
+
+/// What a replica remembers from one call to the next.
+#[derive(Clone, Debug, Default)]
+pub struct ReplicaMigration {
+    /// The master that this node would move to, and since when.
+    wanted: Option<(NodeId, u64)>,
+}
+
+impl ReplicaMigration {
+    /// The master that this node has to follow from now on; `None`: it stays with its own.
+    pub fn step(&mut self, to: Option<NodeId>, now_ms: u64) -> Option<NodeId> {
+        let since_ms = match (self.wanted, to) {
+            (Some((master, since_ms)), Some(to)) if master == to => since_ms,
+            _ => now_ms,
+        };
+        self.wanted = to.map(|to| (to, since_ms));
+        // If the move fails, the node waits for the whole time again.
+        self.wanted.take_if(|_| now_ms.saturating_sub(since_ms) >= WITHOUT_REPLICA_MS).map(|(to, _)| to)
+    }
+}
+
+/// The master without a replica that `me` should move to; `None` when there is no such master, or when
+/// another replica should go. `is_up_to_date` tells whether a replica is alive and has what its master
+/// acknowledged. The master that gives a replica away keeps at least `barrier` of these.
+pub fn new_master_for(
+    registry: &Registry,
+    me: NodeId,
+    is_alive: impl Fn(NodeId) -> bool,
+    is_up_to_date: impl Fn(&ShardRegister, NodeId) -> bool,
+    barrier: usize,
+) -> Option<NodeId> {
+    let quiet = || registry.shards.iter().filter(|(_, register)| register.pending.is_none());
+    let lacks_replica = |register: &ShardRegister| {
+        is_alive(register.master) && !register.replicas.iter().any(|replica| is_alive(*replica))
+    };
+    let without_replica =
+        quiet().filter(|(shard, register)| registry.slots.owns_any(**shard) && lacks_replica(register));
+    let to = without_replica.map(|(_, register)| register.master).min()?;
+    let spare = |register: &ShardRegister| {
+        register
+            .replicas
+            .iter()
+            .copied()
+            .filter(|replica| is_up_to_date(register, *replica))
+            .collect::<alloc::vec::Vec<_>>()
+    };
+    let zone = |node: NodeId| registry.nodes.get(&node).map(|record| &record.zone);
+    let may_go = quiet().flat_map(|(_, register)| {
+        let spares = spare(register);
+        let count = spares.len();
+        let can_be_spared = spares.into_iter().filter(move |_| count > barrier);
+        can_be_spared.map(move |replica| (replica, register, count))
+    });
+    // No machine should hold two copies of a shard while another has room: neither here nor there.
+    let goes = may_go.min_by_key(|&(replica, register, count)| {
+        let mut others =
+            register.replicas.iter().chain([&register.master]).filter(|other| **other != replica);
+        let is_second_copy = others.any(|other| zone(*other) == zone(replica));
+        (zone(replica) == zone(to), !is_second_copy, Reverse(count), register.master, replica)
+    });
+    let goes = goes.map(|(replica, ..)| replica);
+    (goes == Some(me)).then_some(to)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::registry::change::Change;
+    use crate::testing::{apply_ok, cluster, node_id};
+
+    /// Shard 1 has two replicas, shard 2 has one, and shard 3 has none.
+    fn with_a_spare() -> Registry {
+        let mut registry = cluster(3, 1);
+        // The replica of master 3 moves to master 1.
+        apply_ok(
+            &mut registry,
+            Change::Replicate { node: node_id(6), master: node_id(1), node_is_empty: true },
+        );
+        registry
+    }
+
+    fn to(registry: &Registry, me: u8, barrier: usize) -> Option<NodeId> {
+        new_master_for(registry, node_id(me), |_| true, |_, _| true, barrier)
+    }
+
+    #[test]
+    fn one_spare_replica_moves_to_the_master_without_one() {
+        let registry = with_a_spare();
+        let going = (1..=6).filter(|&me| to(&registry, me, 1).is_some()).count();
+        assert_eq!(going, 1);
+        assert!([4, 6].into_iter().any(|me| to(&registry, me, 1) == Some(node_id(3))));
+        assert!(
+            (1..=6).all(|me| to(&registry, me, 2).is_none()),
+            "its master keeps as many replicas as the barrier says"
+        );
+    }
+
+    #[test]
+    fn a_replica_goes_to_another_machine_than_its_new_master_and_leaves_no_machine_with_two_copies() {
+        let mut registry = with_a_spare();
+        let mut goes_with = |zones: [(u8, &str); 6]| {
+            for (node, zone) in zones {
+                registry.nodes.get_mut(&node_id(node)).unwrap().zone.0 = zone.into();
+            }
+            let going: alloc::vec::Vec<u8> = (1..=6).filter(|&me| to(&registry, me, 1).is_some()).collect();
+            going
+        };
+        // Master 1 has the replicas 4 and 6, and master 3 has none.
+        assert_eq!(goes_with([(1, "a"), (2, "b"), (3, "c"), (4, "c"), (5, "c"), (6, "b")]), [6]);
+        assert_eq!(goes_with([(1, "a"), (2, "b"), (3, "c"), (4, "b"), (5, "c"), (6, "a")]), [6]);
+        assert_eq!(goes_with([(1, "a"), (2, "b"), (3, "c"), (4, "a"), (5, "c"), (6, "b")]), [4]);
+    }
+
+    #[test]
+    fn no_replica_moves_when_none_is_missing_or_can_be_spared() {
+        let registry = cluster(3, 1);
+        assert!((1..=6).all(|me| to(&registry, me, 1).is_none()), "every master has one");
+        let registry = with_a_spare();
+        // Only one of the two replicas has what its master acknowledged.
+        let is_up_to_date = |_: &ShardRegister, node| node == node_id(4);
+        let goes = |me| new_master_for(&registry, node_id(me), |_| true, is_up_to_date, 1);
+        assert!((1..=6).all(|me| goes(me).is_none()));
+        let dead = |node| node != node_id(3);
+        let goes = |me| new_master_for(&registry, node_id(me), dead, |_, _| true, 1);
+        assert!((1..=6).all(|me| goes(me).is_none()), "no replica goes to a dead master");
+    }
+
+    #[test]
+    fn a_replica_moves_only_after_a_while() {
+        let mut replica_migration = ReplicaMigration::default();
+        assert_eq!(replica_migration.step(Some(node_id(3)), 5), None);
+        assert_eq!(replica_migration.step(Some(node_id(3)), WITHOUT_REPLICA_MS), None);
+        assert_eq!(replica_migration.step(None, WITHOUT_REPLICA_MS + 1), None, "its replica is back");
+        assert_eq!(replica_migration.step(Some(node_id(3)), WITHOUT_REPLICA_MS + 5), None);
+        assert_eq!(replica_migration.step(Some(node_id(3)), 2 * WITHOUT_REPLICA_MS + 5), Some(node_id(3)));
+        assert_eq!(replica_migration.step(Some(node_id(3)), 2 * WITHOUT_REPLICA_MS + 6), None);
+    }
+}

@@ -1,0 +1,635 @@
+//! The changes that can be proposed to the metadata group, their outcomes, and the reasons for a refusal.
+//! Data only; the rules are in `registry` and `shard_register`.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotId, SlotRange, Zone};
+
+use super::durations::Durations;
+use super::stored_users::UsersChange;
+use crate::in_sync::WriteAck;
+
+/// How clients and other nodes reach a node.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub struct NodeAddress {
+    /// The address announced to clients and peers; empty while the node does not know it yet.
+    pub ip: String,
+    /// The announced host name (`cluster-announce-hostname`); empty when there is none.
+    pub hostname: String,
+    /// The port for clients.
+    pub port: u16,
+    /// The bus port, by default the port for clients + 10000.
+    pub bus_port: u16,
+    /// Its part in a replica set; `None` in a cluster with several shards.
+    pub replica_set: Option<SetMember>,
+}
+
+/// What a member of a replica set announces besides its own ports.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub struct SetMember {
+    /// The name of the replica set (`replica-set`).
+    pub name: String,
+    /// The port that leads to the master; 0 for none.
+    pub service_port: u16,
+    /// The port that answers as a Sentinel; 0 for none.
+    pub sentinel_port: u16,
+    /// It votes and holds no data (`witness yes`).
+    pub is_witness: bool,
+}
+
+impl NodeAddress {
+    /// The name of its replica set; `None` in a cluster with several shards.
+    pub fn set_name(&self) -> Option<&str> {
+        self.replica_set.as_ref().map(|member| member.name.as_str())
+    }
+
+    /// Whether it is the witness of a replica set.
+    pub fn is_witness(&self) -> bool {
+        self.replica_set.as_ref().is_some_and(|member| member.is_witness)
+    }
+
+    /// The address for clients as text for people: `10.0.0.1:7000`.
+    pub fn shown(&self) -> String {
+        if self.ip.contains(':') {
+            format!("[{}]:{}", self.ip, self.port)
+        } else {
+            format!("{}:{}", self.ip, self.port)
+        }
+    }
+}
+
+/// What the registry knows about a node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NodeRecord {
+    /// The node's id.
+    pub id: NodeId,
+    /// Its addresses and ports.
+    pub address: NodeAddress,
+    /// Nodes in the same zone can fail together: usually those of one machine.
+    pub zone: Zone,
+    /// The shard it belongs to.
+    pub shard: ShardId,
+    /// The number of the node's present start.
+    pub incarnation: Incarnation,
+    /// It never becomes master by election (`cluster-replica-no-failover yes`).
+    pub no_failover: bool,
+}
+
+/// What a proposer has seen of a shard's register. A compare-and-set applies only while all of it still
+/// holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Expected {
+    /// The shard's epoch.
+    pub epoch: Epoch,
+    /// The shard's master.
+    pub master: NodeId,
+    /// The epoch of the election or handover under way, if any.
+    pub pending: Option<Epoch>,
+    /// The register's generation ([`crate::ShardRegister::generation`]).
+    pub generation: u64,
+}
+
+/// One change of the registry, as the metadata group's log has it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Change {
+    /// The first change of every cluster: `node` founds it as its only member, its only voter, and the master
+    /// of its own shard (named in the record).
+    Found {
+        /// The new cluster's id.
+        cluster: ClusterId,
+        /// The founder.
+        node: NodeRecord,
+    },
+    /// An empty node joins (CLUSTER MEET) as the master of its own shard (named in its record). It keeps the
+    /// slots that it had claimed while alone, except those that another shard owns.
+    AddNode {
+        /// The node.
+        node: NodeRecord,
+        /// Its shard's epoch from `CLUSTER SET-CONFIG-EPOCH`; replaced by a new one when another shard has
+        /// it.
+        epoch: Epoch,
+        /// Slots that were assigned to it while it was alone.
+        claims: Vec<SlotRange>,
+    },
+    /// CLUSTER FORGET: removes a node from the cluster.
+    ForgetNode {
+        /// The node to remove.
+        node: NodeId,
+        /// The node that received the command. It may forget neither itself nor its master.
+        by: NodeId,
+    },
+    /// A node leaves the cluster, however late this is committed. A replica takes its place; without one its
+    /// slots become unassigned.
+    ResetNode {
+        /// The node that leaves; it holds no keys.
+        node: NodeId,
+    },
+    /// CLUSTER RESET: as [`Self::ResetNode`], but only while the register of the node's shard is as it was
+    /// when the node had closed its slots. So the node can tell when this can have no effect any more, and
+    /// does not acknowledge writes before that.
+    LeaveCluster {
+        /// The node that leaves; it holds no keys, or it is a replica.
+        node: NodeId,
+        /// Its shard.
+        shard: ShardId,
+        /// The shard's register when the node had closed its slots.
+        expected: Expected,
+    },
+    /// A node reports its address, zone, flags and incarnation, after a start or a change of its
+    /// configuration.
+    UpdateNode {
+        /// The node.
+        node: NodeId,
+        /// Its present address.
+        address: NodeAddress,
+        /// Its present zone.
+        zone: Zone,
+        /// Its present incarnation. It must be the recorded one or follow it.
+        incarnation: Incarnation,
+        /// Its present `cluster-replica-no-failover`.
+        no_failover: bool,
+        /// The starts that this one follows ([`crate::StartClaim::follows`]).
+        follows: Vec<Incarnation>,
+    },
+    /// CLUSTER ADDSLOTS, ADDSLOTSRANGE: assigns all of the slots or none.
+    AssignSlots {
+        /// The master whose shard gets them.
+        node: NodeId,
+        /// Slots without an owner.
+        slots: Vec<SlotRange>,
+    },
+    /// CLUSTER DELSLOTS, DELSLOTSRANGE: unassigns all of the slots or none.
+    UnassignSlots {
+        /// Slots that have an owner.
+        slots: Vec<SlotRange>,
+    },
+    /// Slots go from a source shard to a target shard that has all of their data. Applies only while both
+    /// shards' registers are as they were when their masters agreed. So a master that started again or was
+    /// replaced voids the move: only the former process knew that it had closed the slots, or that it had
+    /// their data.
+    MoveSlots {
+        /// The slots; all of them move or none.
+        slots: Vec<SlotRange>,
+        /// The source shard, which owns them.
+        from: ShardId,
+        /// The source shard's register when its master had closed the slots.
+        source: Expected,
+        /// The target shard.
+        to: ShardId,
+        /// The target shard's register when its master had all of the data.
+        target: Expected,
+    },
+    /// CLUSTER FLUSHSLOTS: unassigns all slots of a shard.
+    FlushSlots {
+        /// The shard's master.
+        node: NodeId,
+    },
+    /// CLUSTER REPLICATE: a node becomes a replica of another shard's master.
+    Replicate {
+        /// The node that becomes a replica.
+        node: NodeId,
+        /// Its new master.
+        master: NodeId,
+        /// The node holds no keys. This matters only for a master; a replica's copy is dropped.
+        node_is_empty: bool,
+    },
+    /// Begins an election, which fences the shard's epoch. The outcome names the new epoch, at which the
+    /// members report their positions.
+    BeginElection {
+        /// The shard.
+        shard: ShardId,
+        /// The register as the proposer saw it.
+        expected: Expected,
+        /// The only node that may win (CLUSTER FAILOVER FORCE); `None`: any member.
+        candidate: Option<NodeId>,
+    },
+    /// Ends an election or a handover: `master` leads the shard at the pending epoch.
+    Promote {
+        /// The shard.
+        shard: ShardId,
+        /// The register as the proposer saw it; `pending` names the epoch that becomes the shard's.
+        expected: Expected,
+        /// The new master.
+        master: NodeId,
+    },
+    /// CLUSTER FAILOVER: asks the master to hold writes until `to` has caught up or the handover is aborted.
+    BeginHandover {
+        /// The shard.
+        shard: ShardId,
+        /// The register as the proposer saw it.
+        expected: Expected,
+        /// The replica that takes over.
+        to: NodeId,
+    },
+    /// Cancels a handover that took too long. The old master lets writes go on once this is committed.
+    AbortHandover {
+        /// The shard.
+        shard: ShardId,
+        /// The register as the proposer saw it; `pending` names the handover.
+        expected: Expected,
+    },
+    /// Replaces the in-sync set by a smaller or larger one, or by the same one, which voids earlier proposals
+    /// about it.
+    SetInSync {
+        /// The shard.
+        shard: ShardId,
+        /// The register as the proposer saw it.
+        expected: Expected,
+        /// The set as the proposer saw it.
+        from: BTreeSet<NodeId>,
+        /// The new set.
+        to: BTreeSet<NodeId>,
+    },
+    /// Replaces the voters, which order the changes in the metadata group and decide whether a node has
+    /// failed.
+    SetVoters {
+        /// The voters as the proposer saw them.
+        from: BTreeSet<NodeId>,
+        /// The new voters: members of the cluster, an odd number.
+        to: BTreeSet<NodeId>,
+    },
+    /// Replaces the standbys: the members of the metadata group that do not vote.
+    SetStandbys {
+        /// The standbys as the proposer saw them.
+        from: Option<BTreeSet<NodeId>>,
+        /// The new standbys; `None`: every node of the cluster becomes a member of the group.
+        to: Option<BTreeSet<NodeId>>,
+    },
+    /// The newest voters are known to so many members that the former ones grant nothing more to a master
+    /// that does not know them. From then on Raft's membership follows.
+    ConfirmVoters {
+        /// The change of voters that is known
+        /// ([`Registry::voters_version`](crate::Registry::voters_version)).
+        voters_version: u64,
+    },
+    /// Ends the time in which the former voters count as well: no master can hold a lease from them any more.
+    RetireFormerVoters {
+        /// The change of voters that is finished by this
+        /// ([`Registry::voters_version`](crate::Registry::voters_version)).
+        voters_version: u64,
+    },
+    /// Records by which `write-ack` the shard's master acknowledges, which decides who may be promoted.
+    SetWriteAck {
+        /// The shard.
+        shard: ShardId,
+        /// The register as the proposer saw it.
+        expected: Expected,
+        /// The master's `write-ack`.
+        write_ack: WriteAck,
+    },
+    /// CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS: begins an election that `node` may win although it lacks
+    /// acknowledged writes.
+    AcceptLoss {
+        /// The shard.
+        shard: ShardId,
+        /// The register as the proposer saw it.
+        expected: Expected,
+        /// The only node that may win.
+        node: NodeId,
+    },
+    /// Sets the shard's `unclean-failover` to what its master is configured with.
+    SetUncleanFailover {
+        /// The shard.
+        shard: ShardId,
+        /// The register as the proposer saw it.
+        expected: Expected,
+        /// Whether a member outside the in-sync set may be promoted when no member of the set can be reached.
+        allowed: bool,
+    },
+    /// Ends an election as [`Change::Promote`] does, but with a winner that may lack acknowledged writes. The
+    /// winner alone is in sync afterwards. Refused when the shard's `unclean-failover` is `no`, unless an
+    /// operator has accepted the loss.
+    PromoteUnclean {
+        /// The shard.
+        shard: ShardId,
+        /// The register as the proposer saw it; `pending` names the epoch that becomes the shard's.
+        expected: Expected,
+        /// The new master.
+        master: NodeId,
+    },
+    /// A node reports the node timeout and lease time it is configured with, after a start or a change of its
+    /// configuration.
+    ReportDurations {
+        /// The node.
+        node: NodeId,
+        /// Its `cluster-node-timeout` and `cluster-lease-time`.
+        durations: Durations,
+    },
+    /// CLUSTER SET-CONFIG-EPOCH: allowed only on a node that knows no other node.
+    SetConfigEpoch {
+        /// The node.
+        node: NodeId,
+        /// Its shard's epoch from now on.
+        epoch: Epoch,
+    },
+    /// CLUSTER BUMPEPOCH: gives the node's shard a new epoch, unless it has the highest one already.
+    BumpEpoch {
+        /// The node.
+        node: NodeId,
+    },
+    /// The cluster uses newer rules from here on. Proposed once every member has said that it knows them
+    /// ([`Registry::rules`](crate::Registry::rules)).
+    BeginRules {
+        /// The number of the new rules.
+        rules: u32,
+    },
+    /// ACL SETUSER, DELUSER and LOAD.
+    SetUsers(UsersChange),
+}
+
+/// The outcome of a committed change.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    /// It took effect.
+    Done,
+    /// There was nothing to change.
+    Unchanged,
+    /// The node is a member now, or was one already.
+    Joined {
+        /// Its shard's epoch.
+        epoch: Epoch,
+        /// Claimed slots that the node did not get, because other shards own them.
+        dropped: Vec<SlotRange>,
+    },
+    /// It took effect at this epoch: that of an election or handover that began or ended, or the one that was
+    /// set.
+    Epoch(Epoch),
+    /// It was refused, and the registry is as before.
+    Refused(Refusal),
+}
+
+impl Outcome {
+    /// The outcome as a result: a refusal becomes the error.
+    pub fn into_result(self) -> Result<Self, Refusal> {
+        match self {
+            Self::Refused(refusal) => Err(refusal),
+            done => Ok(done),
+        }
+    }
+}
+
+/// Why a change or a command was refused; nothing was changed. Displays as the text of the error reply, which
+/// is Redis's own where Redis has one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Refusal {
+    /// The cluster has no such node.
+    UnknownNode(NodeId),
+    /// The cluster has no such shard.
+    UnknownShard(ShardId),
+    /// The cluster was founded already.
+    AlreadyFounded,
+    /// The cluster is not founded yet.
+    NotFounded,
+    /// Another shard already has the shard id of the joining node.
+    ShardIdTaken(ShardId),
+    /// CLUSTER FORGET of the node itself.
+    ForgetMyself,
+    /// CLUSTER FORGET of the node's master.
+    ForgetMyMaster,
+    /// CLUSTER FORGET of a master with slots.
+    ForgetServingMaster(NodeId),
+    /// The slot has an owner.
+    SlotBusy(SlotId),
+    /// The slot has no owner.
+    SlotUnassigned(SlotId),
+    /// The slot does not belong to the shard that it was to be taken from.
+    SlotElsewhere(SlotId),
+    /// Slots were to be assigned to a replica.
+    SlotsNeedMaster,
+    /// CLUSTER REPLICATE with the node itself as its new master.
+    ReplicateMyself,
+    /// CLUSTER REPLICATE with a replica as the new master.
+    ReplicateReplica,
+    /// CLUSTER REPLICATE given to a master that has keys or slots.
+    ReplicatorNotEmpty,
+    /// A node reported a start that does not follow the recorded one.
+    StaleIncarnation {
+        /// The recorded incarnation.
+        recorded: Incarnation,
+    },
+    /// The register has changed since the proposer read it.
+    RegisterChanged {
+        /// The shard.
+        shard: ShardId,
+        /// What the register has now.
+        now: Expected,
+    },
+    /// An election or handover is under way in the shard.
+    ElectionUnderWay(ShardId),
+    /// The node does not belong to the shard.
+    NotAMember(NodeId),
+    /// The in-sync set has changed since the proposer read it, or the new one lacks the master or has nodes
+    /// from outside the shard.
+    InSyncSetChanged,
+    /// The shard's `unclean-failover` is `no`, or no election is under way.
+    UncleanNotAllowed(ShardId),
+    /// The voters have changed since the proposer read them, or the previous change of voters is not
+    /// finished.
+    VotersChanged,
+    /// An even or empty set of voters, or a voter that is not a member.
+    BadVoters,
+    /// The standbys have changed since the proposer read them, a new one is not a member.
+    StandbysChanged,
+    /// The users have changed since the proposer read them.
+    UsersChanged,
+    /// CLUSTER SET-CONFIG-EPOCH on a node that knows other nodes.
+    ConfigEpochNotAlone,
+    /// CLUSTER SET-CONFIG-EPOCH a second time.
+    ConfigEpochSet,
+    /// CLUSTER FAILOVER given to a master.
+    FailoverNeedsReplica,
+    /// CLUSTER FAILOVER while the master is suspected or has failed.
+    FailoverMasterDown,
+    /// CLUSTER FAILOVER given to a replica that cannot write its log.
+    FailoverCannotWrite,
+    /// CLUSTER FAILOVER FORCE or TAKEOVER given to a replica outside the in-sync set.
+    FailoverOutOfSync {
+        /// The addresses of the members that have every acknowledged write.
+        in_sync: Vec<String>,
+    },
+    /// CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS while a member that may have every acknowledged write can take
+    /// over, or may be alive.
+    LossNotNeeded {
+        /// The addresses of these members.
+        members: Vec<String>,
+    },
+    /// CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS given to a member that has less than another one.
+    FresherMember {
+        /// The other one's address.
+        address: String,
+    },
+    /// CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS given to the master that leads.
+    NothingToAccept,
+    /// A master is to hand over its shard and has no healthy replica, or the node is not a master.
+    NoReplicaTakesOver(ShardId),
+    /// The rules have a number that this build does not know.
+    UnknownRules(u32),
+    /// No majority of the voters answers, so that nothing can be decided.
+    NoMajority,
+    /// CLUSTER MEET between two clusters that each have more than one node, or keys.
+    MergeRefused,
+    /// CLUSTER MEET with a cluster that has a living member with this node's id.
+    IdTaken,
+    /// CLUSTER MEET while this node fails to join the cluster that has admitted it.
+    Joining,
+    /// CLUSTER MEET: the cluster has admitted this node, which has not become a member in time.
+    NotJoined,
+    /// CLUSTER MEET with a node that could not be reached, for this reason.
+    NotReached(String),
+    /// A node and a cluster differ in the name of their replica set. `None` stands for a sharded cluster.
+    OtherReplicaSet {
+        /// The node's `replica-set`.
+        of_node: Option<String>,
+        /// That of the cluster's members.
+        of_members: Option<String>,
+    },
+    /// Slots of a replica set were to be divided, moved or removed.
+    ReplicaSetKeepsSlots,
+    /// A witness was to get slots, a master or a replica.
+    WitnessHoldsNoData,
+    /// A member that has slots, a master or replicas reported that it is a witness.
+    WitnessWithData,
+    /// CLUSTER REPLICATE in a replica set, with another member than its master.
+    ReplicateOtherMember,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ERR ")?;
+        match self {
+            Self::UnknownNode(node) => write!(f, "Unknown node {node}"),
+            Self::UnknownShard(shard) => write!(f, "Unknown shard {shard}"),
+            Self::AlreadyFounded => f.write_str("The cluster is founded already"),
+            Self::NotFounded => f.write_str("The cluster is not founded yet"),
+            Self::ShardIdTaken(shard) => write!(f, "Shard id {shard} is taken"),
+            Self::ForgetMyself => f.write_str("I tried hard but I can't forget myself..."),
+            Self::ForgetMyMaster => f.write_str("Can't forget my master!"),
+            Self::ForgetServingMaster(node) => {
+                write!(f, "Can't forget {node}: it is the master of slots; move them or fail over first")
+            }
+            Self::SlotBusy(slot) => write!(f, "Slot {slot} is already busy"),
+            Self::SlotUnassigned(slot) => write!(f, "Slot {slot} is already unassigned"),
+            Self::SlotElsewhere(slot) => write!(f, "Slot {slot} does not belong to the shard that is to give it away"),
+            Self::SlotsNeedMaster => f.write_str("Slots can only be assigned to a master"),
+            Self::ReplicateMyself => f.write_str("Can't replicate myself"),
+            Self::ReplicateReplica => f.write_str("I can only replicate a master, not a replica."),
+            Self::ReplicatorNotEmpty => {
+                f.write_str("To set a master the node must be empty and without assigned slots.")
+            }
+            Self::StaleIncarnation { recorded } => {
+                write!(f, "Another start of this node is known (incarnation {recorded}), and this one does not follow it")
+            }
+            Self::RegisterChanged { shard, now } => {
+                write!(f, "Shard {shard} has moved on to epoch {} under {}", now.epoch, now.master)
+            }
+            Self::ElectionUnderWay(shard) => {
+                write!(f, "An election or handover is under way in shard {shard}, try again")
+            }
+            Self::NotAMember(node) => write!(f, "Node {node} is not a member of the shard"),
+            Self::InSyncSetChanged => f.write_str("The in-sync set has moved on"),
+            Self::UncleanNotAllowed(shard) => {
+                write!(f, "Shard {shard} promotes only members of its in-sync set")
+            }
+            Self::VotersChanged => f.write_str("The set of voters has moved on"),
+            Self::BadVoters => f.write_str("Voters must be an odd number of members"),
+            Self::StandbysChanged => f.write_str("The standbys of the metadata group or the members have moved on"),
+            Self::UsersChanged => f.write_str("Other clients are changing the users; try again"),
+            Self::ConfigEpochNotAlone => f.write_str(
+                "The user can assign a config epoch only when the node does not know any other node.",
+            ),
+            Self::ConfigEpochSet => f.write_str("Node config epoch is already non-zero"),
+            Self::FailoverNeedsReplica => f.write_str("You should send CLUSTER FAILOVER to a replica"),
+            Self::FailoverMasterDown => {
+                f.write_str("Master is down or failed, please use CLUSTER FAILOVER FORCE")
+            }
+            Self::FailoverCannotWrite => f.write_str(
+                "This replica cannot write its log: its disk is full, hangs or has failed. Free space on it, or choose another replica",
+            ),
+            Self::FailoverOutOfSync { in_sync } => write!(
+                f,
+                "This replica is out of sync: it may lack acknowledged writes and cannot take over. Those in sync are {}. If their data are \
+                 lost for good, `holdfast cluster accept-loss` lets this one lead",
+                in_sync.join(", ")
+            ),
+            Self::LossNotNeeded { members } => write!(
+                f,
+                "No write has to be lost: {} may have all of them. It takes over as soon as it can. If its data are lost, stop it and try \
+                 again when it has failed",
+                members.join(", ")
+            ),
+            Self::FresherMember { address } => {
+                write!(f, "{address} has more of the writes than this node: let that one take over")
+            }
+            Self::NothingToAccept => f.write_str("This node leads its shard: nothing has to be lost"),
+            Self::NoReplicaTakesOver(shard) => {
+                write!(f, "No replica of shard {shard} can take over: none is well")
+            }
+            Self::UnknownRules(rules) => {
+                write!(f, "The cluster uses rules {rules}, which this version does not know")
+            }
+            Self::NoMajority => f.write_str("No majority of the voters is reachable, nothing can be decided"),
+            Self::MergeRefused => f.write_str(
+                "Two clusters can't be merged: one of the two nodes must be alone and hold no keys",
+            ),
+            Self::IdTaken => f.write_str(
+                "Another node of that cluster has the same id: one of the two runs on a copy of the other's directory. Start the copy with an empty \
+                 directory",
+            ),
+            Self::NotJoined => f.write_str(
+                "The cluster has admitted this node, but sends it nothing: can its nodes reach this node's bus? It tries again",
+            ),
+            Self::Joining => f.write_str(
+                "This node has been admitted to another cluster and cannot leave its own metadata group: its log says why. It tries again",
+            ),
+            Self::NotReached(why) => write!(f, "The node cannot be met: {why}"),
+            Self::OtherReplicaSet { of_node, of_members } => write!(
+                f,
+                "A node with {} cannot be in one cluster with nodes that have {}. Give all members the same replica-set",
+                directive(of_node.as_deref()),
+                directive(of_members.as_deref())
+            ),
+            Self::ReplicaSetKeepsSlots => f.write_str(
+                "The master of a replica set has all slots: they cannot be divided, moved or removed. For several masters, make a cluster and \
+                 copy the keys with `holdfast import`",
+            ),
+            Self::WitnessHoldsNoData => {
+                f.write_str("A witness only votes: it gets no slots, is no replica, and has no replicas")
+            }
+            Self::WitnessWithData => f.write_str("A member with data cannot become a witness"),
+            Self::ReplicateOtherMember => {
+                f.write_str("In a replica set every replica follows the master that has the slots: name that one")
+            }
+        }
+    }
+}
+
+impl core::error::Error for Refusal {}
+
+/// A node's `replica-set`, as messages name it.
+pub fn directive(set_name: Option<&str>) -> String {
+    set_name.map_or_else(|| "no `replica-set`".into(), |name| format!("`replica-set {name}`"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_shown_so_that_it_can_be_connected_to() {
+        for (ip, shown) in [("10.0.0.1", "10.0.0.1:7000"), ("fd00::1", "[fd00::1]:7000")] {
+            let address = NodeAddress {
+                ip: ip.into(),
+                hostname: String::new(),
+                port: 7000,
+                bus_port: 17_000,
+                replica_set: None,
+            };
+            assert_eq!(address.shown(), shown);
+            assert!(address.shown().parse::<core::net::SocketAddr>().is_ok());
+        }
+    }
+}

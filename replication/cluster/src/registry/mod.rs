@@ -1,0 +1,312 @@
+//! The metadata state machine: the members, the owners of slots, every shard's register, and the voters.
+//! `apply` is deterministic and uses no clock, so that all nodes that applied the same changes hold equal
+//! registries. It alone decides whether a change takes effect; openraft only puts the changes in one order.
+
+/// What a process says about its start, and whether that start continues another one.
+pub(crate) mod start_claim;
+/// The node timeout and the lease time of the whole cluster.
+pub mod durations;
+/// The cluster's users, as the registry holds them.
+pub mod stored_users;
+/// The changes that can be proposed to the metadata group, their outcomes and refusals.
+pub mod change;
+/// A shard's epoch, master, replicas and in-sync set, changed by compare-and-set.
+pub mod shard_config;
+/// Changes of the members.
+mod members;
+/// Changes of the slots' owners.
+mod slots;
+/// Changes of the metadata group.
+mod metadata_group;
+/// The changes that a replica set refuses.
+mod replica_set;
+/// Which shard owns which slots.
+pub mod slot_table;
+/// The difference between two versions of the registry, for nodes outside the metadata group.
+pub(crate) mod delta;
+/// Chooses the members of the metadata group: voters, one per zone, an odd number, spread; and standbys.
+pub mod voters;
+/// Disaster recovery: a new registry for the survivors when a majority of voters is gone for good.
+pub mod recover;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use holdfast_ids::{ClusterId, Epoch, NodeId, ShardId};
+
+use change::{Change, Expected, NodeRecord, Outcome, Refusal};
+use durations::ClusterDurations;
+use shard_config::ShardRegister;
+use slot_table::SlotTable;
+use stored_users::StoredUsers;
+
+/// The rules of version 1.0 ([`Registry::rules`]), with which every cluster begins.
+const FIRST_RULES: u32 = 1;
+
+/// The newest rules that this build knows.
+pub const NEWEST_RULES: u32 = FIRST_RULES;
+
+/// The state that all nodes agree on. All fields are plain data; the code that stores or sends the registry
+/// converts them.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Registry {
+    /// The cluster's id; zero before the first [`Change::Found`].
+    pub cluster: ClusterId,
+    /// How many changes took effect. This orders two registries of one cluster.
+    pub version: u64,
+    /// The members.
+    pub nodes: BTreeMap<NodeId, NodeRecord>,
+    /// The shards' registers.
+    pub shards: BTreeMap<ShardId, ShardRegister>,
+    /// Which shard owns which slots.
+    pub slots: SlotTable,
+    /// The metadata group's voters.
+    pub voters: BTreeSet<NodeId>,
+    /// The highest epoch ever handed out (Redis's currentEpoch).
+    pub current_epoch: Epoch,
+    /// The nodes that were forgotten last, oldest first.
+    pub forgotten: Vec<NodeId>,
+    /// The voters before the last change of voters. They are cleared once no master can hold a lease from
+    /// them any more; until then a promotion needs a majority of both sets.
+    pub former_voters: BTreeSet<NodeId>,
+    /// So many members know the newest voters that the former ones grant no new lease to a master that does
+    /// not know them ([`crate::election::lease`]). Before that, Raft's membership stays as it is: so it
+    /// cannot go on without a majority of the former voters before it is certain that their leases end.
+    pub voters_confirmed: bool,
+    /// The registry's version as of the last change of voters. Voters grant no lease to a node whose registry
+    /// is older.
+    pub voters_version: u64,
+    /// The rules by which changes are applied and written. All members must apply a change in the same way,
+    /// and older versions cannot read what newer ones would write. So newer rules begin with a change of
+    /// their own ([`Change::BeginRules`]), which is proposed once every member has said that it knows them.
+    pub rules: u32,
+    /// The cluster's node timeout and lease time.
+    pub durations: ClusterDurations,
+    /// The members of the metadata group that do not vote. All nodes outside the group are fed by its
+    /// members. `None`: every node is a member of the group.
+    pub standbys: Option<BTreeSet<NodeId>>,
+    /// The users and their rights.
+    pub users: StoredUsers,
+}
+
+/// A shard, and its register as a proposer has seen it.
+struct ShardState<'a> {
+    shard: ShardId,
+    expected: &'a Expected,
+}
+
+impl Registry {
+    /// Whether [`Change::Found`] has been applied. A joining node starts with a registry without it.
+    pub fn is_founded(&self) -> bool {
+        self.cluster != ClusterId::default()
+    }
+
+    /// The register of the shard `node` belongs to.
+    pub fn shard_of(&self, node: NodeId) -> Option<(ShardId, &ShardRegister)> {
+        let shard = self.nodes.get(&node)?.shard;
+        Some((shard, self.shards.get(&shard)?))
+    }
+
+    /// Whether `node` is its shard's master.
+    pub fn is_master(&self, node: NodeId) -> bool {
+        self.shard_of(node).is_some_and(|(_, register)| register.master == node)
+    }
+
+    /// Whether `node` is the master of a shard that owns slots.
+    pub fn serves_slots(&self, node: NodeId) -> bool {
+        self.shard_of(node)
+            .is_some_and(|(shard, register)| register.master == node && self.slots.owns_any(shard))
+    }
+
+    /// Whether `node` is to be a member of the metadata group. All other nodes get the registry from members
+    /// of the group.
+    pub fn is_in_group(&self, node: NodeId) -> bool {
+        self.standbys.as_ref().is_none_or(|standbys| standbys.contains(&node) || self.voters.contains(&node))
+    }
+
+    /// Whether Raft's voters may follow the registry's now.
+    pub fn group_may_follow(&self) -> bool {
+        self.former_voters.is_empty() || self.voters_confirmed
+    }
+
+    /// The voters other than `me`.
+    pub fn other_voters(&self, me: NodeId) -> impl Iterator<Item = NodeId> + '_ {
+        self.voters.iter().copied().filter(move |voter| *voter != me)
+    }
+
+    /// The smallest number of voters that is more than half of them.
+    pub fn majority(&self) -> usize {
+        self.voters.len() / 2 + 1
+    }
+
+    /// Whether the nodes for which `is_one` holds are more than half of the voters, and of the former voters
+    /// while those count.
+    pub fn is_majority(&self, is_one: impl Fn(&NodeId) -> bool) -> bool {
+        let has_majority = |of: &BTreeSet<NodeId>| of.iter().filter(|id| is_one(id)).count() > of.len() / 2;
+        has_majority(&self.voters) && (self.former_voters.is_empty() || has_majority(&self.former_voters))
+    }
+
+    /// Applies one committed change. A refused change leaves the registry as it was.
+    pub fn apply(&mut self, change: &Change) -> Outcome {
+        let outcome = self.try_apply(change).unwrap_or_else(Outcome::Refused);
+        if matches!(outcome, Outcome::Done | Outcome::Joined { .. } | Outcome::Epoch(_)) {
+            self.version += 1;
+        }
+        outcome
+    }
+
+    fn try_apply(&mut self, change: &Change) -> Result<Outcome, Refusal> {
+        if !self.is_founded() && !matches!(change, Change::Found { .. }) {
+            return Err(Refusal::NotFounded);
+        }
+        self.check_replica_set(change)?;
+        match change {
+            Change::Found { cluster, node } => self.found(*cluster, node),
+            Change::AddNode { node, epoch, claims } => self.add_node(node, *epoch, claims),
+            Change::ForgetNode { node, by } => self.forget(*node, *by),
+            Change::ResetNode { node } => self.reset(*node),
+            Change::LeaveCluster { node, shard, expected } => self.leave(*node, *shard, expected),
+            Change::UpdateNode { node, .. } => self.update(*node, change),
+            Change::AssignSlots { node, slots } => self.assign(*node, slots),
+            Change::UnassignSlots { slots } => self.unassign(slots),
+            Change::MoveSlots { slots, from, source, to, target } => {
+                let source = ShardState { shard: *from, expected: source };
+                self.move_slots(slots, source, ShardState { shard: *to, expected: target })
+            }
+            Change::FlushSlots { node } => self.flush(*node),
+            Change::Replicate { node, master, node_is_empty } => {
+                self.replicate(*node, *master, *node_is_empty)
+            }
+            Change::BeginElection { shard, expected, candidate } => {
+                let epoch = self.current_epoch.next();
+                self.with_election(*shard, expected, |register| register.begin_election(epoch, *candidate))?;
+                self.current_epoch = epoch;
+                Ok(Outcome::Epoch(epoch))
+            }
+            Change::BeginHandover { shard, expected, to } => {
+                let epoch = self.current_epoch.next();
+                self.register(*shard, expected)?.begin_handover(*shard, epoch, *to)?;
+                self.current_epoch = epoch;
+                Ok(Outcome::Epoch(epoch))
+            }
+            Change::AbortHandover { shard, expected } => {
+                self.register(*shard, expected)?.abort_handover(*shard)?;
+                Ok(Outcome::Done)
+            }
+            Change::Promote { shard, expected, master } => {
+                let register = self.register(*shard, expected)?;
+                register.promote(*shard, *master)?;
+                Ok(Outcome::Epoch(register.epoch))
+            }
+            Change::PromoteUnclean { shard, expected, master } => {
+                let register = self.register(*shard, expected)?;
+                register.promote_unclean(*shard, *master)?;
+                Ok(Outcome::Epoch(register.epoch))
+            }
+            Change::AcceptLoss { shard, expected, node } => {
+                let epoch = self.current_epoch.next();
+                self.with_election(*shard, expected, |register| register.accept_loss(epoch, *node))?;
+                self.current_epoch = epoch;
+                Ok(Outcome::Epoch(epoch))
+            }
+            Change::SetWriteAck { shard, expected, write_ack } => {
+                self.register(*shard, expected)?.set_write_ack(*shard, *write_ack)?;
+                Ok(Outcome::Done)
+            }
+            Change::SetUncleanFailover { shard, expected, allowed } => {
+                let register = self.register(*shard, expected)?;
+                let was = core::mem::replace(&mut register.unclean_failover, *allowed);
+                Ok(if was == *allowed { Outcome::Unchanged } else { Outcome::Done })
+            }
+            Change::SetInSync { shard, expected, from, to } => {
+                self.register(*shard, expected)?.set_in_sync(*shard, from, to.clone())?;
+                Ok(Outcome::Done)
+            }
+            Change::SetVoters { from, to } => self.set_voters(from, to),
+            Change::SetStandbys { from, to } => self.set_standbys(from, to),
+            Change::ConfirmVoters { voters_version } => self.confirm_voters(*voters_version),
+            Change::RetireFormerVoters { voters_version } => self.retire_former_voters(*voters_version),
+            Change::ReportDurations { node, durations } => self.report_durations(*node, *durations),
+            Change::SetConfigEpoch { node, epoch } => self.set_config_epoch(*node, *epoch),
+            Change::BumpEpoch { node } => self.bump_epoch(*node),
+            Change::BeginRules { rules } => self.begin_rules(*rules),
+            Change::SetUsers(change) => {
+                self.users.apply(change).then_some(Outcome::Done).ok_or(Refusal::UsersChanged)
+            }
+        }
+    }
+
+    fn begin_rules(&mut self, rules: u32) -> Result<Outcome, Refusal> {
+        if rules > NEWEST_RULES {
+            return Err(Refusal::UnknownRules(rules));
+        }
+        if rules <= self.rules {
+            return Ok(Outcome::Unchanged);
+        }
+        self.rules = rules;
+        Ok(Outcome::Done)
+    }
+
+    fn register(&mut self, shard: ShardId, expected: &Expected) -> Result<&mut ShardRegister, Refusal> {
+        let register = self.shards.get_mut(&shard).ok_or(Refusal::UnknownShard(shard))?;
+        register.check_expected(shard, *expected)?;
+        Ok(register)
+    }
+
+    fn record(&self, node: NodeId) -> Result<&NodeRecord, Refusal> {
+        self.nodes.get(&node).ok_or(Refusal::UnknownNode(node))
+    }
+
+    /// Has `begin` begin an election. Unless that replaces another one, the members' starts are noted.
+    fn with_election(
+        &mut self,
+        shard: ShardId,
+        expected: &Expected,
+        begin: impl FnOnce(&mut ShardRegister) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        let in_sync = self.register(shard, expected)?.in_sync.clone();
+        let starts = in_sync.iter().filter_map(|id| Some((*id, self.nodes.get(id)?.incarnation))).collect();
+        let register = self.register(shard, expected)?;
+        let is_first = !register.is_electing();
+        begin(register)?;
+        if is_first {
+            register.incarnations = starts;
+        }
+        Ok(())
+    }
+
+    fn set_config_epoch(&mut self, node: NodeId, epoch: Epoch) -> Result<Outcome, Refusal> {
+        let shard = self.record(node)?.shard;
+        if self.nodes.len() > 1 {
+            return Err(Refusal::ConfigEpochNotAlone);
+        }
+        let register = self.shards.get_mut(&shard).ok_or(Refusal::UnknownShard(shard))?;
+        if register.epoch != Epoch::ZERO {
+            return Err(Refusal::ConfigEpochSet);
+        }
+        register.epoch = epoch;
+        register.begin_generation();
+        self.current_epoch = self.current_epoch.max(epoch);
+        Ok(Outcome::Epoch(epoch))
+    }
+
+    fn bump_epoch(&mut self, node: NodeId) -> Result<Outcome, Refusal> {
+        let shard = self.record(node)?.shard;
+        let highest = self.shards.values().map(|r| r.epoch).max().unwrap_or_default();
+        let epoch = self.current_epoch.next();
+        let register = self.shards.get_mut(&shard).ok_or(Refusal::UnknownShard(shard))?;
+        if register.epoch != Epoch::ZERO && register.epoch == highest {
+            return Ok(Outcome::Unchanged);
+        }
+        if register.pending.is_some() {
+            return Err(Refusal::ElectionUnderWay(shard));
+        }
+        register.epoch = epoch;
+        register.begin_generation();
+        self.current_epoch = epoch;
+        Ok(Outcome::Epoch(epoch))
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,335 @@
+//! A shard's register: epoch, master, replicas, in-sync set, incarnations, and the election or handover under
+//! way. It changes by compare-and-set only; this file has the rules for that and the refusals. It knows
+//! neither addresses nor which slots the shard owns.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use holdfast_ids::{Epoch, Incarnation, NodeId, ShardId, SlotRange};
+
+use super::change::{Expected, Refusal};
+use crate::in_sync::WriteAck;
+
+/// An election or handover under way in a shard, with the epoch reserved for it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Pending {
+    /// The master failed or was deposed. Members refuse frames of older epochs and report their positions.
+    Election {
+        /// The epoch the winner will have.
+        epoch: Epoch,
+        /// The only node that may win; `None`: any member.
+        candidate: Option<NodeId>,
+        /// An operator has accepted that the candidate lacks acknowledged writes.
+        accepts_loss: bool,
+    },
+    /// The master holds writes until `to` has caught up.
+    Handover {
+        /// The epoch `to` will have.
+        epoch: Epoch,
+        /// The replica that takes over.
+        to: NodeId,
+    },
+}
+
+impl Pending {
+    /// The epoch reserved for it.
+    pub fn epoch(&self) -> Epoch {
+        match self {
+            Self::Election { epoch, .. } | Self::Handover { epoch, .. } => *epoch,
+        }
+    }
+}
+
+/// The metadata group's record of one shard.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ShardRegister {
+    /// Grows with every change of master, and when a master with replicas starts again; never decreases.
+    pub epoch: Epoch,
+    /// The node that leads the shard.
+    pub master: NodeId,
+    /// The other members; never contains the master.
+    pub replicas: BTreeSet<NodeId>,
+    /// Members that have every acknowledged write; always contains the master.
+    pub in_sync: BTreeSet<NodeId>,
+    /// The recorded start of each member of the in-sync set when the last election began, or the first of
+    /// several in a row ([`Self::last_acknowledging_start`]).
+    pub incarnations: BTreeMap<NodeId, Incarnation>,
+    /// The election or handover under way, if any.
+    pub pending: Option<Pending>,
+    /// `write-ack` as the master last had it recorded. Under `in-sync` only members of the in-sync set may be
+    /// promoted, and a master acknowledges under `in-sync` only while this says so.
+    pub write_ack: WriteAck,
+    /// `unclean-failover`: whether a member outside the in-sync set may be promoted when no member of the set
+    /// can be reached.
+    pub unclean_failover: bool,
+    /// The epoch of the last promotion that may have lost acknowledged writes; zero when there was none.
+    pub unclean_epoch: Epoch,
+    /// Grows with every change of epoch, master, in-sync set or `write_ack`, when an election or handover
+    /// begins or ends, when the in-sync set is confirmed, and when a member starts again. A delayed proposal
+    /// is therefore void even when everything else has returned to the same values.
+    pub generation: u64,
+    /// The slots that have moved to this shard or away from it, unless an operator has assigned or removed
+    /// them since. A member that leads without the newest writes may not know of these moves.
+    pub moved: Vec<SlotRange>,
+}
+
+impl ShardRegister {
+    /// The register of a shard whose only member is `master`.
+    pub fn new(master: NodeId, epoch: Epoch) -> Self {
+        Self {
+            epoch,
+            master,
+            replicas: BTreeSet::new(),
+            in_sync: BTreeSet::from([master]),
+            incarnations: BTreeMap::new(),
+            pending: None,
+            write_ack: WriteAck::InSync,
+            unclean_failover: false,
+            unclean_epoch: Epoch::ZERO,
+            generation: 0,
+            moved: Vec::new(),
+        }
+    }
+
+    /// Voids every earlier proposal about this register.
+    pub fn begin_generation(&mut self) {
+        self.generation += 1;
+    }
+
+    /// The values that a proposer sends with its change, which applies only while they still hold.
+    pub fn expected(&self) -> Expected {
+        Expected {
+            epoch: self.epoch,
+            master: self.master,
+            pending: self.pending.map(|p| p.epoch()),
+            generation: self.generation,
+        }
+    }
+
+    /// All members: the master, then the replicas.
+    pub fn members(&self) -> impl Iterator<Item = NodeId> + '_ {
+        core::iter::once(self.master).chain(self.replicas.iter().copied())
+    }
+
+    /// Whether `node` is a member.
+    pub fn has_member(&self, node: NodeId) -> bool {
+        self.master == node || self.replicas.contains(&node)
+    }
+
+    /// Members refuse frames of epochs below this one: the epoch of the election under way if there is one,
+    /// else the shard's.
+    pub fn fence(&self) -> Epoch {
+        match self.pending {
+            Some(Pending::Election { epoch, .. }) => epoch,
+            _ => self.epoch,
+        }
+    }
+
+    /// Whether an election is under way.
+    pub fn is_electing(&self) -> bool {
+        matches!(self.pending, Some(Pending::Election { .. }))
+    }
+
+    /// During an election: the last start of this member of the in-sync set that can have acknowledged a
+    /// write. Later starts were fenced from their beginning. So the directory of this start has all that the
+    /// member has acknowledged, even if the node has run on an older one since.
+    pub fn last_acknowledging_start(&self, node: NodeId) -> Option<Incarnation> {
+        self.incarnations.get(&node).copied().filter(|_| self.is_electing())
+    }
+
+    /// The comparison of every compare-and-set: refuses the change when the register differs from what the
+    /// proposer saw.
+    pub fn check_expected(&self, shard: ShardId, expected: Expected) -> Result<(), Refusal> {
+        let now = self.expected();
+        if now == expected { Ok(()) } else { Err(Refusal::RegisterChanged { shard, now }) }
+    }
+
+    /// Begins an election at `epoch`, which fences the present epoch. It replaces a handover or an older
+    /// election under way.
+    pub fn begin_election(&mut self, epoch: Epoch, candidate: Option<NodeId>) -> Result<(), Refusal> {
+        debug_assert!(epoch > self.epoch);
+        if let Some(node) = candidate
+            && !self.replicas.contains(&node)
+        {
+            return Err(Refusal::NotAMember(node));
+        }
+        self.pending = Some(Pending::Election { epoch, candidate, accepts_loss: false });
+        self.begin_generation();
+        Ok(())
+    }
+
+    /// Begins an election at `epoch` that `node` may win although it lacks acknowledged writes. That can be
+    /// the master, too, when its own data are incomplete.
+    pub fn accept_loss(&mut self, epoch: Epoch, node: NodeId) -> Result<(), Refusal> {
+        debug_assert!(epoch > self.epoch);
+        if !self.has_member(node) {
+            return Err(Refusal::NotAMember(node));
+        }
+        self.pending = Some(Pending::Election { epoch, candidate: Some(node), accepts_loss: true });
+        self.begin_generation();
+        Ok(())
+    }
+
+    /// Whether the election under way may be won by a member that lacks acknowledged writes, because an
+    /// operator has accepted that.
+    pub fn loss_is_accepted(&self) -> bool {
+        matches!(self.pending, Some(Pending::Election { accepts_loss: true, .. }))
+    }
+
+    /// Records that `node` has started again. Returns whether it is the master and goes on at `epoch`; this
+    /// cancels a handover under way. Otherwise the epoch stays: the winner of an election gets a new epoch
+    /// anyway, and in a shard of one member no other log can differ.
+    pub fn begin_epoch_after_restart(&mut self, node: NodeId, epoch: Epoch) -> bool {
+        debug_assert!(epoch > self.epoch);
+        if self.master != node || self.replicas.is_empty() || self.is_electing() {
+            return false;
+        }
+        self.epoch = epoch;
+        self.pending = None;
+        self.begin_generation();
+        true
+    }
+
+    /// Asks the master to hold writes until `to` has caught up.
+    pub fn begin_handover(&mut self, shard: ShardId, epoch: Epoch, to: NodeId) -> Result<(), Refusal> {
+        debug_assert!(epoch > self.epoch);
+        if self.pending.is_some() {
+            return Err(Refusal::ElectionUnderWay(shard));
+        }
+        if !self.replicas.contains(&to) {
+            return Err(Refusal::NotAMember(to));
+        }
+        self.pending = Some(Pending::Handover { epoch, to });
+        self.begin_generation();
+        Ok(())
+    }
+
+    /// Cancels a handover, so that the master goes on. An election cannot be aborted: members may have
+    /// refused frames of the old epoch.
+    pub fn abort_handover(&mut self, shard: ShardId) -> Result<(), Refusal> {
+        match self.pending {
+            Some(Pending::Handover { .. }) => {
+                self.pending = None;
+                self.begin_generation();
+                Ok(())
+            }
+            _ => Err(Refusal::RegisterChanged { shard, now: self.expected() }),
+        }
+    }
+
+    /// Makes `winner` the master, which ends the election or handover under way. The old master may win an
+    /// election when it is back.
+    pub fn promote(&mut self, shard: ShardId, winner: NodeId) -> Result<(), Refusal> {
+        let moved = Refusal::RegisterChanged { shard, now: self.expected() };
+        let Some(pending) = self.pending else { return Err(moved) };
+        let only = match pending {
+            Pending::Election { candidate, .. } => candidate,
+            Pending::Handover { to, .. } => Some(to),
+        };
+        if only.is_some_and(|only| only != winner) {
+            return Err(moved);
+        }
+        if !self.has_member(winner) {
+            return Err(Refusal::NotAMember(winner));
+        }
+        let old = core::mem::replace(&mut self.master, winner);
+        if old != winner {
+            self.replicas.remove(&winner);
+            self.replicas.insert(old);
+            if matches!(pending, Pending::Election { .. }) {
+                // The old master's log may end in writes that no other member has. It leaves the set until it
+                // has followed the new master.
+                self.in_sync.remove(&old);
+            } else {
+                // The old master answers its clients as soon as the new one has everything. The other members
+                // may lack the end of the log.
+                self.in_sync = BTreeSet::from([old]);
+            }
+            self.in_sync.insert(winner);
+        }
+        debug_assert!(pending.epoch() > self.epoch);
+        self.epoch = pending.epoch();
+        self.pending = None;
+        self.begin_generation();
+        Ok(())
+    }
+
+    /// Ends an election with a winner that may lack acknowledged writes. Afterwards the winner alone is in
+    /// sync, even when another member has a longer log: the shard's log continues from the end of the
+    /// winner's.
+    pub fn promote_unclean(&mut self, shard: ShardId, winner: NodeId) -> Result<(), Refusal> {
+        let is_allowed = self.unclean_failover || self.loss_is_accepted();
+        if !is_allowed || !self.is_electing() {
+            return Err(Refusal::UncleanNotAllowed(shard));
+        }
+        self.promote(shard, winner)?;
+        self.in_sync = BTreeSet::from([winner]);
+        self.unclean_epoch = self.epoch;
+        Ok(())
+    }
+
+    /// Replaces the in-sync set by a smaller or larger one. Setting the same set again voids earlier
+    /// proposals about it. Refused during an election or handover, whose candidates are the members of the
+    /// set.
+    pub fn set_in_sync(
+        &mut self,
+        shard: ShardId,
+        from: &BTreeSet<NodeId>,
+        to: BTreeSet<NodeId>,
+    ) -> Result<(), Refusal> {
+        if self.pending.is_some() {
+            return Err(Refusal::ElectionUnderWay(shard));
+        }
+        if self.in_sync != *from || !to.contains(&self.master) || to.iter().any(|&n| !self.has_member(n)) {
+            return Err(Refusal::InSyncSetChanged);
+        }
+        self.in_sync = to;
+        self.begin_generation();
+        Ok(())
+    }
+
+    /// Records the `write-ack` by which the master acknowledges. Recording the same again voids earlier
+    /// proposals about it.
+    pub fn set_write_ack(&mut self, shard: ShardId, write_ack: WriteAck) -> Result<(), Refusal> {
+        if self.pending.is_some() {
+            return Err(Refusal::ElectionUnderWay(shard));
+        }
+        self.write_ack = write_ack;
+        self.begin_generation();
+        Ok(())
+    }
+
+    /// Removes a member. When it is the master, the replica with the lowest id becomes master at `epoch`;
+    /// replicas in sync come before all others. Returns `false` when no member is left.
+    pub fn remove(&mut self, node: NodeId, epoch: Epoch) -> bool {
+        self.begin_generation();
+        self.replicas.remove(&node);
+        self.in_sync.remove(&node);
+        self.incarnations.remove(&node);
+        let named = match self.pending {
+            Some(Pending::Election { candidate, .. }) => candidate == Some(node),
+            Some(Pending::Handover { to, .. }) => to == node,
+            None => false,
+        };
+        if self.master != node {
+            if named {
+                self.pending = match self.pending {
+                    Some(Pending::Election { epoch, .. }) => {
+                        Some(Pending::Election { epoch, candidate: None, accepts_loss: false })
+                    }
+                    _ => None,
+                };
+            }
+            return true;
+        }
+        let in_sync = self.replicas.intersection(&self.in_sync).next();
+        let Some(successor) = in_sync.or(self.replicas.first()).copied() else { return false };
+        self.replicas.remove(&successor);
+        debug_assert!(epoch > self.epoch);
+        self.master = successor;
+        self.in_sync.insert(successor);
+        self.epoch = epoch;
+        self.pending = None;
+        true
+    }
+}

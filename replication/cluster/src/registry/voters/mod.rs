@@ -1,0 +1,138 @@
+//! Chooses the members of the metadata group. There are five voters, or seven with more than five zones
+//! (machines). They are spread so that the loss of one zone, or of any two processes, leaves a majority
+//! (docs/safety.md counts what else does). A vote moves as soon as its node cannot use it any more. In a
+//! small cluster all other nodes are members as well. In a large one only some are, the standbys; they feed
+//! the remaining nodes, and can become voters at once. Pure; the metadata leader proposes the results as
+//! `Change::SetVoters` and `Change::SetStandbys`.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use holdfast_ids::{NodeId, Zone};
+
+use super::change::{Change, NodeRecord};
+use crate::registry::Registry;
+
+/// The number of voters in up to this many zones, if there are enough nodes.
+pub const VOTERS: usize = 5;
+/// The number of voters in more zones.
+pub const VOTERS_MAX: usize = 7;
+
+/// Up to this many nodes are all members of the metadata group. In a larger cluster the group has this many
+/// members: the voters, and standbys.
+pub const GROUP_MEMBERS_MAX: usize = 12;
+
+/// The voters that `registry` should have when the nodes for which `can_vote` holds can vote.
+///
+/// A voter that cannot vote stays only while no other node can take its vote. The number of voters does not
+/// become smaller then: when the other nodes stop as well, the return of any of these voters helps.
+///
+/// A voter that can vote loses its vote only to spread the votes better, and only if `may_spread`: all voters
+/// have to be well. Otherwise its vote might go to a node that has just died, as another voter has.
+pub fn desired_voters(
+    registry: &Registry,
+    can_vote: impl Fn(NodeId) -> bool,
+    may_spread: bool,
+) -> BTreeSet<NodeId> {
+    let rank = |node: &NodeRecord| {
+        let is_standby = registry.standbys.as_ref().is_some_and(|standbys| standbys.contains(&node.id));
+        let votes = registry.voters.contains(&node.id);
+        let is_master = registry.is_master(node.id) && !node.address.is_witness();
+        (!can_vote(node.id), !votes, !is_standby, !is_master, node.id)
+    };
+    let mut zones: BTreeMap<&Zone, Vec<&NodeRecord>> = BTreeMap::new();
+    for node in registry.nodes.values().filter(|n| can_vote(n.id) || registry.voters.contains(&n.id)) {
+        zones.entry(&node.zone).or_default().push(node);
+    }
+    let seats = seats(&zones.values().map(Vec::len).collect::<Vec<_>>());
+    // With three zones or more, the loss of one must leave a majority.
+    let in_zone_max = if zones.len() < 3 { seats } else { seats / 2 };
+
+    // First the best node of each zone, then the second best of each, and so on. Nodes that cannot vote come
+    // after all others.
+    let mut in_order = Vec::new();
+    for nodes in zones.values_mut() {
+        nodes.sort_by_key(|node| rank(node));
+        let numbered = nodes.iter().enumerate().take(in_zone_max);
+        let is_taken = |node: &NodeRecord| !may_spread && registry.voters.contains(&node.id);
+        let place = |round, node: &NodeRecord| (!can_vote(node.id), !is_taken(node), round, rank(node));
+        in_order.extend(numbered.map(|(round, node)| place(round, node)));
+    }
+    in_order.sort_unstable();
+    in_order.into_iter().take(seats).map(|(.., (.., id))| id).collect()
+}
+
+/// The number of voters when the zones have this many nodes: odd, and with three zones or more such that none
+/// needs half of the votes.
+fn seats(zones: &[usize]) -> usize {
+    let most = if zones.len() > VOTERS { VOTERS_MAX } else { VOTERS };
+    let candidates: usize = zones.iter().sum();
+    let is_spread = |seats: &usize| {
+        zones.len() < 3 || zones.iter().map(|nodes| (*nodes).min(seats / 2)).sum::<usize>() >= *seats
+    };
+    (1..=most.min(candidates)).rev().filter(|seats| seats % 2 == 1).find(is_spread).unwrap_or(1)
+}
+
+/// Whether the metadata group could decide nothing more without `node`: the other `voters` that are alive and
+/// stay in the cluster are no majority.
+pub fn is_vote_needed(
+    registry: &Registry,
+    voters: &BTreeSet<NodeId>,
+    node: NodeId,
+    is_alive: impl Fn(NodeId) -> bool,
+) -> bool {
+    let goes_on =
+        |voter: &&NodeId| **voter != node && registry.nodes.contains_key(*voter) && is_alive(**voter);
+    voters.contains(&node) && voters.iter().filter(goes_on).count() * 2 <= voters.len()
+}
+
+/// The voters with whom the metadata group goes on without `leaving`. `None` while an earlier change of the
+/// voters is not finished, or when too few of the others are alive.
+pub fn voters_without(
+    registry: &Registry,
+    leaving: NodeId,
+    is_alive: impl Fn(NodeId) -> bool,
+) -> Option<BTreeSet<NodeId>> {
+    if !registry.voters.contains(&leaving) || !registry.former_voters.is_empty() {
+        return None;
+    }
+    let mut after = registry.clone();
+    after.apply(&Change::ResetNode { node: leaving });
+    let to = desired_voters(&after, &is_alive, false);
+    // Some may be down: present voters stay until there are better ones.
+    let alive = to.iter().filter(|voter| is_alive(**voter)).count();
+    (alive * 2 > to.len()).then_some(to)
+}
+
+/// The standbys that `registry` should have; `None` while all nodes are members of the metadata group. Zones
+/// with the fewest members of the group come first, then present standbys.
+pub fn desired_standbys(registry: &Registry, is_alive: impl Fn(NodeId) -> bool) -> Option<BTreeSet<NodeId>> {
+    if registry.nodes.len() <= GROUP_MEMBERS_MAX {
+        return None;
+    }
+    let mut members_in: BTreeMap<&Zone, usize> = BTreeMap::new();
+    for voter in registry.voters.iter().filter_map(|voter| registry.nodes.get(voter)) {
+        *members_in.entry(&voter.zone).or_default() += 1;
+    }
+    let is_standby = |node| registry.standbys.as_ref().is_some_and(|standbys| standbys.contains(&node));
+    let mut candidates: Vec<(bool, bool, &NodeRecord)> = registry
+        .nodes
+        .values()
+        .filter(|node| !registry.voters.contains(&node.id))
+        .map(|node| (!is_alive(node.id), !is_standby(node.id), node))
+        .collect();
+    let mut standbys = BTreeSet::new();
+    while registry.voters.len() + standbys.len() < GROUP_MEMBERS_MAX {
+        let rank = |(_, (is_dead, is_new, node)): &(usize, &(bool, bool, &NodeRecord))| {
+            (*is_dead, members_in.get(&node.zone).copied(), *is_new, node.id)
+        };
+        let Some((best, _)) = candidates.iter().enumerate().min_by_key(rank) else { break };
+        let (_, _, node) = candidates.swap_remove(best);
+        *members_in.entry(&node.zone).or_default() += 1;
+        standbys.insert(node.id);
+    }
+    Some(standbys)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,246 @@
+//! Which nodes become voters.
+
+use std::collections::BTreeSet;
+use std::vec::Vec;
+
+use holdfast_ids::{Epoch, NodeId};
+
+use super::*;
+use crate::registry::change::Change;
+use crate::testing::{apply_ok, lone, node_id, record};
+
+/// A cluster whose node `i + 1` is in zone `zones[i]`. Node 1 is its only voter so far.
+fn spread(zones: &[&str]) -> Registry {
+    let mut registry = lone(1, zones[0]);
+    for (i, zone) in zones.iter().enumerate().skip(1) {
+        let n = i as u8 + 1;
+        apply_ok(
+            &mut registry,
+            Change::AddNode { node: record(n, zone), epoch: Epoch::ZERO, claims: Vec::new() },
+        );
+    }
+    registry
+}
+
+fn update_voters(registry: &mut Registry, is_alive: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
+    let from = registry.voters.clone();
+    let desired = |registry: &Registry| {
+        desired_voters(registry, &is_alive, registry.voters.iter().all(|voter| is_alive(*voter)))
+    };
+    let to = desired(registry);
+    apply_ok(registry, Change::SetVoters { from, to: to.clone() });
+    let voters_version = registry.voters_version;
+    apply_ok(registry, Change::RetireFormerVoters { voters_version });
+    assert_eq!(desired(registry), to, "a second look changes nothing");
+    to
+}
+
+fn zones_of(registry: &Registry) -> Vec<&str> {
+    let mut zones: Vec<_> = registry.voters.iter().map(|v| registry.nodes[v].zone.0.as_str()).collect();
+    zones.sort();
+    zones
+}
+
+/// How many of the sets of `size` things leave a majority of the voters, and how many such sets there are.
+/// `lost_votes` has the number of votes that are lost with each thing.
+fn survived(lost_votes: &[usize], size: usize) -> (usize, usize) {
+    let voters: usize = lost_votes.iter().sum();
+    let sets = (0u32..1 << lost_votes.len()).filter(|set| set.count_ones() as usize == size);
+    let (mut left, mut all) = (0, 0);
+    for set in sets {
+        let lost: usize = (0..lost_votes.len()).filter(|n| set & 1 << n != 0).map(|n| lost_votes[n]).sum();
+        all += 1;
+        left += usize::from((voters - lost) * 2 > voters);
+    }
+    (left, all)
+}
+
+/// The table in docs/safety.md. Every row has the best numbers that any choice of voters could have: of two
+/// sets that have no node in common only one can have a majority.
+#[test]
+fn votes_are_spread_so_that_any_machine_and_any_two_processes_can_be_lost() {
+    type Row<'a> = (&'a [usize], &'a [usize], [(usize, usize); 4]);
+    let rows: [Row<'_>; 9] = [
+        // Nodes of each machine, votes of each machine; one machine, two machines, two processes, three
+        // processes that may be lost.
+        (&[6], &[5], [(0, 1), (0, 0), (15, 15), (10, 20)]),
+        (&[3, 3], &[3, 2], [(1, 2), (0, 1), (15, 15), (10, 20)]),
+        (&[2, 2, 2], &[2, 2, 1], [(3, 3), (0, 3), (15, 15), (10, 20)]),
+        (&[3, 3, 3], &[2, 2, 1], [(3, 3), (0, 3), (36, 36), (74, 84)]),
+        (&[2, 2, 1, 1], &[2, 1, 1, 1], [(4, 4), (3, 6), (15, 15), (10, 20)]),
+        (&[2, 2, 2, 2], &[2, 1, 1, 1], [(4, 4), (3, 6), (28, 28), (46, 56)]),
+        (&[2, 1, 1, 1, 1], &[1, 1, 1, 1, 1], [(5, 5), (10, 10), (15, 15), (10, 20)]),
+        (&[2; 6], &[2, 1, 1, 1, 1, 1], [(6, 6), (15, 15), (66, 66), (220, 220)]),
+        (&[1; 7], &[1; 7], [(7, 7), (21, 21), (21, 21), (35, 35)]),
+    ];
+    for (nodes, votes, expected) in rows {
+        let zones: Vec<_> = (0..nodes.len()).map(|zone| std::format!("z{zone}")).collect();
+        let of_nodes =
+            nodes.iter().zip(&zones).flat_map(|(count, zone)| std::iter::repeat_n(zone.as_str(), *count));
+        let mut registry = spread(&of_nodes.collect::<Vec<_>>());
+        let voters = update_voters(&mut registry, |_| true);
+        let names = zones_of(&registry);
+        let machines: Vec<usize> =
+            zones.iter().map(|zone| names.iter().filter(|name| *name == zone).count()).collect();
+        let mut sorted = machines.clone();
+        sorted.sort_unstable_by(|one, other| other.cmp(one));
+        assert_eq!(sorted, votes);
+        let processes: Vec<usize> =
+            registry.nodes.keys().map(|node| usize::from(voters.contains(node))).collect();
+        let counted = [
+            survived(&machines, 1),
+            survived(&machines, 2),
+            survived(&processes, 2),
+            survived(&processes, 3),
+        ];
+        assert_eq!(counted, expected, "{nodes:?}");
+    }
+}
+
+#[test]
+fn few_nodes_have_the_largest_odd_number_of_voters() {
+    for (nodes, expected) in [(1, 1), (2, 1), (3, 3), (4, 3), (5, 5), (6, 5), (9, 5)] {
+        let mut registry = spread(&std::vec!["a"; nodes]);
+        assert_eq!(update_voters(&mut registry, |_| true).len(), expected);
+    }
+    let mut registry = spread(&["a", "b", "a", "b"]);
+    update_voters(&mut registry, |_| true);
+    assert_eq!(zones_of(&registry).len(), 3);
+    assert_eq!(zones_of(&registry).into_iter().collect::<BTreeSet<_>>().len(), 2);
+}
+
+#[test]
+fn a_machine_with_most_of_the_nodes_does_not_have_most_of_the_votes() {
+    let mut registry = spread(&["a", "a", "a", "a", "b", "c"]);
+    update_voters(&mut registry, |_| true);
+    assert_eq!(zones_of(&registry), ["a", "b", "c"]);
+}
+
+#[test]
+fn another_node_gets_a_dead_voters_vote_and_keeps_it() {
+    let mut registry = spread(&["a", "b", "c", "a", "b", "c"]);
+    let before = update_voters(&mut registry, |_| true);
+    assert_eq!(before, BTreeSet::from([1, 2, 3, 4, 5].map(node_id)));
+    let after = update_voters(&mut registry, |id| id != node_id(2));
+    assert_eq!(after, BTreeSet::from([1, 3, 4, 5, 6].map(node_id)));
+    // The node comes back. The voters do not change again.
+    assert_eq!(update_voters(&mut registry, |_| true), after);
+}
+
+#[test]
+fn a_dead_machine_keeps_one_vote_until_there_is_another_machine() {
+    let lives = |id: NodeId| id != node_id(3) && id != node_id(6);
+    let mut registry = spread(&["a", "b", "c", "a", "b", "c"]);
+    update_voters(&mut registry, |_| true);
+    let voters = update_voters(&mut registry, lives);
+    assert_eq!(
+        voters,
+        BTreeSet::from([1, 2, 3, 4, 5].map(node_id)),
+        "with it back, either other machine may go"
+    );
+    apply_ok(&mut registry, Change::AddNode { node: record(7, "d"), epoch: Epoch::ZERO, claims: Vec::new() });
+    assert_eq!(update_voters(&mut registry, lives), BTreeSet::from([1, 2, 4, 5, 7].map(node_id)));
+}
+
+#[test]
+fn masters_are_preferred_and_silent_nodes_do_not_become_voters() {
+    let mut registry = spread(&["a", "b", "b", "c"]);
+    apply_ok(&mut registry, Change::Replicate { node: node_id(2), master: node_id(1), node_is_empty: true });
+    assert_eq!(desired_voters(&registry, |_| true, true), BTreeSet::from([1, 3, 4].map(node_id)));
+    let registry = spread(&["a", "a", "a", "a", "a"]);
+    let three_live = desired_voters(&registry, |id| id <= node_id(3), true);
+    assert_eq!(three_live, BTreeSet::from([1, 2, 3].map(node_id)), "two of five voters would be silent");
+}
+
+/// The standbys that the leader would choose, after they have been put into the registry.
+fn update_standbys(registry: &mut Registry, is_alive: impl Fn(NodeId) -> bool) -> Vec<u8> {
+    registry.standbys = desired_standbys(registry, &is_alive);
+    assert_eq!(desired_standbys(registry, &is_alive), registry.standbys, "a second look changes nothing");
+    registry.standbys.iter().flatten().map(|id| id.0[0]).collect()
+}
+
+#[test]
+fn only_a_cluster_larger_than_the_group_has_standbys() {
+    let mut registry = spread(&["a", "b", "c", "a", "b", "c", "a", "b", "c", "a", "b", "c"]);
+    update_voters(&mut registry, |_| true);
+    assert_eq!(registry.nodes.len(), GROUP_MEMBERS_MAX);
+    assert_eq!(desired_standbys(&registry, |_| true), None);
+    apply_ok(
+        &mut registry,
+        Change::AddNode { node: record(13, "a"), epoch: Epoch::ZERO, claims: Vec::new() },
+    );
+    assert_eq!(update_standbys(&mut registry, |_| true).len() + registry.voters.len(), GROUP_MEMBERS_MAX);
+    apply_ok(&mut registry, Change::ResetNode { node: node_id(13) });
+    assert_eq!(desired_standbys(&registry, |_| true), None);
+}
+
+#[test]
+fn standbys_stand_in_zones_without_a_voter_first_and_dead_ones_are_replaced_once() {
+    let names: Vec<_> = (0..40).map(|n| std::format!("z{:02}", n / 4)).collect();
+    let names: Vec<&str> = names.iter().map(|name| name.as_str()).collect();
+    let mut registry = spread(&names);
+    update_voters(&mut registry, |_| true);
+    let voters_zones: BTreeSet<&str> = zones_of(&registry).into_iter().collect();
+    assert_eq!(voters_zones.len(), 7);
+    let voters_zones: BTreeSet<std::string::String> = voters_zones.into_iter().map(Into::into).collect();
+    let standbys = update_standbys(&mut registry, |_| true);
+    assert_eq!(standbys.len(), 5);
+    let zone = |n: &u8| registry.nodes[&node_id(*n)].zone.0.clone();
+    let in_other_zones: BTreeSet<_> =
+        standbys.iter().map(zone).filter(|zone| !voters_zones.contains(zone)).collect();
+    assert_eq!(in_other_zones.len(), 3, "each of the three zones without a voter has one");
+
+    let dead = standbys[0];
+    let after = update_standbys(&mut registry, |id| id != node_id(dead));
+    assert!(
+        !after.contains(&dead) && standbys[1..].iter().all(|n| after.contains(n)),
+        "{standbys:?} {after:?}"
+    );
+    assert_eq!(
+        update_standbys(&mut registry, |_| true),
+        after,
+        "the node comes back, and nothing changes again"
+    );
+}
+
+#[test]
+fn a_standby_becomes_voter_before_other_nodes_of_its_zone() {
+    let names: Vec<_> = (0..14).map(|n| std::format!("z{}", n / 7)).collect();
+    let names: Vec<&str> = names.iter().map(|name| name.as_str()).collect();
+    let mut registry = spread(&names);
+    let voters = update_voters(&mut registry, |_| true);
+    registry.standbys = Some(BTreeSet::from([node_id(6), node_id(13)]));
+    let dead = *voters.first().unwrap();
+    let after = desired_voters(&registry, |id| id != dead, false);
+    let new: Vec<_> = after.difference(&voters).copied().collect();
+    assert_eq!(new.len(), 1);
+    assert!(registry.standbys.as_ref().unwrap().contains(&new[0]), "{new:?}");
+}
+
+#[test]
+fn a_vote_is_needed_when_the_other_voters_that_are_alive_are_no_majority() {
+    let mut registry = spread(&["a"; 5]);
+    let all = [1, 2, 3, 4, 5].map(node_id);
+    let is_needed = |registry: &Registry, voters: usize, dead: &[u8]| {
+        let is_alive = |id| !dead.iter().any(|n| node_id(*n) == id);
+        is_vote_needed(registry, &all[..voters].iter().copied().collect(), node_id(1), is_alive)
+    };
+    assert!(is_needed(&registry, 1, &[]), "it is the only voter");
+    assert!(!is_needed(&registry, 3, &[]));
+    assert!(is_needed(&registry, 3, &[3]), "node 2 alone is no majority");
+    assert!(!is_needed(&registry, 5, &[5]));
+    assert!(is_needed(&registry, 5, &[4, 5]));
+    apply_ok(&mut registry, Change::ResetNode { node: node_id(3) });
+    assert!(is_needed(&registry, 3, &[]), "node 3 has left");
+}
+
+#[test]
+fn another_node_of_its_machine_votes_in_place_of_one_that_leaves_although_a_third_machine_is_down() {
+    let mut registry = spread(&["a", "b", "b", "c"]);
+    assert_eq!(update_voters(&mut registry, |_| true), BTreeSet::from([1, 2, 4].map(node_id)));
+    let is_alive = |id| id != node_id(4);
+    assert!(is_vote_needed(&registry, &registry.voters, node_id(2), is_alive));
+    let voters = BTreeSet::from([1, 3, 4].map(node_id));
+    assert_eq!(voters_without(&registry, node_id(2), is_alive), Some(voters));
+    assert_eq!(voters_without(&registry, node_id(2), |id| id == node_id(2)), None);
+}

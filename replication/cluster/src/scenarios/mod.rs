@@ -1,0 +1,71 @@
+//! Scenes: whole clusters of cores in a simulated world (`world/mod.rs`). Each scene shows one thing that
+//! must hold.
+
+use std::collections::BTreeSet;
+use std::string::ToString;
+use std::vec::Vec;
+
+use holdfast_ids::{Epoch, Zone};
+
+use crate::registry::voters::GROUP_MEMBERS_MAX;
+use crate::testing::world::{TIMEOUT_MS, World};
+use crate::testing::{asked, cluster, node_id, node_number, record, shard_id, slots};
+use crate::*;
+
+fn target(n: u8) -> Target {
+    Target { ip: "127.0.0.1".to_string(), bus_port: 17000 + u16::from(n) }
+}
+
+/// Three masters with one replica each, all well.
+fn three_and_three(seed: u64) -> World {
+    let world = World::with(cluster(3, 1), seed);
+    assert!(world.all_ok());
+    world
+}
+
+const THREE_MACHINES_TIMEOUT_MS: u64 = 15_000;
+
+/// Two nodes on each of three machines, with a long node timeout. No machine has both copies of a shard.
+fn three_machines(seed: u64) -> World {
+    let mut registry = cluster(3, 1);
+    for (n, zone) in [(1, "a"), (2, "b"), (3, "c"), (4, "b"), (5, "c"), (6, "a")] {
+        registry.nodes.get_mut(&node_id(n)).unwrap().zone = Zone(zone.to_string());
+    }
+    let w = World::with_timeout(registry, seed, |_| THREE_MACHINES_TIMEOUT_MS);
+    assert!(w.all_ok());
+    w
+}
+
+fn slot_of_master_1() -> holdfast_ids::SlotRange {
+    slots(0, 0)
+}
+
+/// How nodes form a cluster (CLUSTER MEET).
+mod creating;
+/// A master dies, or is cut off, and a replica takes over.
+mod elections;
+/// Which members may take over with `write-ack in-sync`, and what happens when none of them can be reached.
+mod in_sync_set;
+/// A node's log goes back in time.
+mod older_data;
+/// At every moment at most one node serves a slot.
+mod one_master;
+/// Nodes that only half work: they do not receive, do not send, reach some others only, or lose many
+/// messages.
+mod gray_failures;
+/// When a node is suspected, when it counts as failed, and how that ends.
+mod suspicions;
+/// Planned and forced failovers.
+mod handovers;
+/// Nodes are forgotten, voters are spread, and a node that was away catches up.
+mod members;
+/// Nodes leave, and take nothing away that the cluster needs.
+mod departures;
+/// Votes move while nodes are killed or stop.
+mod votes;
+/// A replica set keeps one name and one shard, and its witness gets no data.
+mod replica_sets;
+/// Users are changed while nodes are cut off.
+mod users;
+/// A hundred nodes; and random faults of all kinds.
+mod large_and_random;

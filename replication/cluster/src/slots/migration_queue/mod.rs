@@ -1,0 +1,223 @@
+//! Orders to give single slots away, as `redis-cli --cluster reshard` gives them: one slot after the other.
+//! The source master takes an order, answers, and moves all slots whose orders have gathered in one move.
+//! Pure; the source master decides.
+//!
+//! An order changes no owner. The source serves the slot until the move hands it over, as in any move. The
+//! rules here only keep an early answer from misleading the client:
+//!
+//! | rule | why |
+//! |---|---|
+//! | The first slot of a series, and a slot outside one, moves before the answer. | A single command means what it says, and a target that takes nothing is reported at once. |
+//! | The answer waits while too much is ordered. | The tool ends only a moment before its last slot has moved. |
+//! | The answer for a shard's last slot waits until all have moved. | The emptied master can be removed, or made a replica, at once. |
+//! | After a failure the next order is refused. | The tool stops, and shows the reason. |
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use holdfast_ids::{NodeId, ShardId, SlotId, SlotRange};
+
+use crate::registry::Registry;
+
+/// Answers wait while more slots than this are ordered, or slots with more bytes of memory.
+const ORDERED_SLOTS_MAX: usize = 512;
+const ORDERED_BYTES_MAX: u64 = 32 << 20;
+
+/// A client wants a slot to move.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SlotRequest {
+    /// The slot.
+    pub slot: SlotId,
+    /// The master that is to get it.
+    pub to: NodeId,
+    /// The slot's position in the series that the client has marked as moving between the two masters,
+    /// counted from 1. It is 0 for a slot without a mark.
+    pub position: u64,
+}
+
+/// An order that was taken.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SlotOrder {
+    /// The shard that is to get the slot, whichever node leads it by then.
+    pub to: ShardId,
+    /// Bytes of memory that the slot took when it was ordered.
+    pub bytes: u64,
+}
+
+/// What the source does with a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Admission {
+    /// It commits an order for this shard.
+    Take(ShardId),
+    /// It has that order already.
+    Taken(ShardId),
+    /// It moves the slot before it answers.
+    MoveFirst,
+}
+
+/// Why a request is refused, or its answer is an error.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum OrderError {
+    /// The last move of ordered slots has failed for this reason.
+    Failing(String),
+    /// Orders were dropped, and their slots have not moved.
+    Dropped,
+    /// The slot is ordered to another shard.
+    Elsewhere(SlotId),
+}
+
+impl fmt::Display for OrderError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Failing(why) => write!(
+                f,
+                "ERR slots that were ordered to move have not moved yet: {why}. Their master tries again, until it gets \
+                 CLUSTER CANCELSLOTMIGRATIONS"
+            ),
+            Self::Dropped => f.write_str(
+                "ERR slots that were ordered to move have not moved: the move was cancelled, or its target has left the cluster",
+            ),
+            Self::Elsewhere(slot) => write!(f, "ERR slot {slot} is on its way to another master already"),
+        }
+    }
+}
+
+/// What the source does next for its orders.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum NextStep {
+    /// There is no order.
+    Wait,
+    /// It deletes these orders: they are carried out, or cannot be any more.
+    Delete(Vec<SlotId>),
+    /// It moves these slots.
+    Move {
+        /// All slots that are ordered to one shard.
+        slots: Vec<SlotRange>,
+        /// That shard's master.
+        to: NodeId,
+    },
+}
+
+/// The orders of a master.
+#[derive(Clone, Default, Debug)]
+pub struct SlotOrders {
+    orders: BTreeMap<SlotId, SlotOrder>,
+    /// Why the last move has failed, while its orders are still there.
+    failure: Option<String>,
+    /// Orders were dropped, and the client that gave them has not been told.
+    has_dropped: bool,
+}
+
+impl SlotOrders {
+    /// The orders that a master finds when it begins to lead.
+    pub fn new(orders: BTreeMap<SlotId, SlotOrder>) -> Self {
+        Self { orders, ..Self::default() }
+    }
+
+    /// The ordered slots, each with its order.
+    pub fn all(&self) -> &BTreeMap<SlotId, SlotOrder> {
+        &self.orders
+    }
+
+    /// Whether the last move has failed.
+    pub fn is_failing(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Whether a move should wait for more orders. It begins at half of the limits, so that the client can
+    /// give the other half meanwhile.
+    pub fn is_gathering(&self) -> bool {
+        (1..ORDERED_SLOTS_MAX / 2).contains(&self.orders.len()) && self.bytes() < ORDERED_BYTES_MAX / 2
+    }
+
+    fn bytes(&self) -> u64 {
+        self.orders.values().map(|order| order.bytes).sum()
+    }
+
+    /// Judges a request to the master of the shard `own`.
+    ///
+    /// # Errors
+    /// When the request is refused.
+    pub fn admit(
+        &mut self,
+        registry: &Registry,
+        own: ShardId,
+        request: SlotRequest,
+    ) -> Result<Admission, OrderError> {
+        let SlotRequest { slot, to, position } = request;
+        let to = registry.shard_of(to).map(|(shard, _)| shard).filter(|shard| *shard != own);
+        // The move says what is wrong with such a request.
+        let Some(to) = to.filter(|_| registry.slots.owner(slot) == Some(own)) else {
+            return Ok(Admission::MoveFirst);
+        };
+        // The tool tells every master of each slot. Only the two that have its mark know of the series.
+        let has_dropped = position > 0 && core::mem::take(&mut self.has_dropped);
+        match self.orders.get(&slot) {
+            _ if has_dropped && position > 1 => Err(OrderError::Dropped),
+            Some(order) if order.to != to => Err(OrderError::Elsewhere(slot)),
+            Some(_) => Ok(Admission::Taken(to)),
+            None if position <= 1 => Ok(Admission::MoveFirst),
+            None => self.failure.clone().map_or(Ok(Admission::Take(to)), |why| Err(OrderError::Failing(why))),
+        }
+    }
+
+    /// Adds an order that is committed.
+    pub fn add(&mut self, slot: SlotId, order: SlotOrder) {
+        self.orders.insert(slot, order);
+    }
+
+    /// The answer to the client that has ordered `slot` to the shard `to`; `None` while it has to wait.
+    pub fn answer(&self, registry: &Registry, slot: SlotId, to: ShardId) -> Option<Result<(), OrderError>> {
+        if let Some(why) = &self.failure {
+            return Some(Err(OrderError::Failing(why.clone())));
+        }
+        let owner = registry.slots.owner(slot);
+        if !self.orders.contains_key(&slot) {
+            return Some(if owner == Some(to) { Ok(()) } else { Err(OrderError::Dropped) });
+        }
+        // If the slot has its new owner already, the old one is still deleting the keys.
+        let own = owner.filter(|owner| *owner != to)?;
+        let mut own_slots = registry.slots.of_shard(own).flat_map(SlotRange::slots);
+        let keeps_a_slot = own_slots.any(|slot| !self.orders.contains_key(&slot));
+        (keeps_a_slot && self.orders.len() <= ORDERED_SLOTS_MAX && self.bytes() <= ORDERED_BYTES_MAX)
+            .then_some(Ok(()))
+    }
+
+    /// What the master of the shard `own` does next.
+    pub fn next_step(&self, registry: &Registry, own: ShardId) -> NextStep {
+        let is_over = |slot: SlotId, order: &SlotOrder| {
+            registry.slots.owner(slot) != Some(own)
+                || order.to == own
+                || !registry.shards.contains_key(&order.to)
+        };
+        let over = self.orders.iter().filter(|(slot, order)| is_over(**slot, order));
+        let over: Vec<SlotId> = over.map(|(slot, _)| *slot).collect();
+        if !over.is_empty() {
+            return NextStep::Delete(over);
+        }
+        let Some(first) = self.orders.values().next() else { return NextStep::Wait };
+        let slots = self.orders.iter().filter(|(_, order)| order.to == first.to).map(|(slot, _)| *slot);
+        NextStep::Move { slots: SlotRange::fold(slots), to: registry.shards[&first.to].master }
+    }
+
+    /// Notes how the last move has ended: with the reason of its failure, or `None`.
+    pub fn note_move(&mut self, failure: Option<String>) {
+        self.failure = failure.filter(|_| !self.orders.is_empty());
+    }
+
+    /// Removes orders, whether or not their slots have moved.
+    pub fn remove(&mut self, registry: &Registry, slots: &[SlotId]) {
+        for slot in slots {
+            let order = self.orders.remove(slot);
+            self.has_dropped |= order.is_some_and(|order| registry.slots.owner(*slot) != Some(order.to));
+        }
+        if self.orders.is_empty() {
+            self.failure = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

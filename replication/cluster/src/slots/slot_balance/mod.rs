@@ -1,0 +1,89 @@
+//! `cluster-rebalance-slots`: when one master has many more slots than the others, it gives some of them to
+//! the master with the fewest, a few at a time. Pure; the metadata leader decides, and the slots move as by
+//! CLUSTER MIGRATESLOTS. Nodes do not tell each other how many bytes they hold, so slots are counted.
+//!
+//! No move undoes another one: a master gives only what it has above its share, and gets no more than its
+//! share. Nothing begins while slots move for another reason, for example because a master is being drained.
+//! A master without slots gets none: it was drained, or it is new and `holdfast cluster add` has to give it
+//! the libraries of functions first.
+
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use holdfast_ids::{NodeId, ShardId, SlotId, SlotRange};
+
+use super::slot_plan::plan;
+use crate::election::rebalance::may_move;
+use crate::registry::Registry;
+use crate::registry::slot_table::SlotTable;
+
+/// Slots that move together.
+pub const SLOTS_AT_ONCE: usize = 16;
+
+/// What the metadata leader remembers from one call to the next.
+#[derive(Clone, Debug, Default)]
+pub struct SlotBalance {
+    /// The slots' owners at the last call.
+    seen: SlotTable,
+    /// The slots' owners as they will be when the last move is done.
+    expected: Option<SlotTable>,
+    /// No move begins before this time.
+    wait_until_ms: u64,
+}
+
+impl SlotBalance {
+    /// The slots that have to move now, if any, and the shard that gets them. `is_healthy` tells whether a
+    /// node is healthy and under no suspicion. A move begins when the cluster has been well for `calm_ms`,
+    /// and no other slots have moved.
+    pub fn step(
+        &mut self,
+        registry: &Registry,
+        is_healthy: impl Fn(NodeId) -> bool,
+        now_ms: u64,
+        calm_ms: u64,
+    ) -> Option<(Vec<SlotRange>, ShardId)> {
+        if registry.slots != self.seen {
+            self.seen = registry.slots.clone();
+            let is_own = self.expected.take().is_some_and(|expected| expected == self.seen);
+            self.wait_until_ms = if is_own { now_ms } else { now_ms.saturating_add(calm_ms) };
+        }
+        if !may_move(registry, is_healthy) {
+            self.wait_until_ms = now_ms.saturating_add(calm_ms);
+        }
+        // A delay that was shortened counts at once.
+        self.wait_until_ms = self.wait_until_ms.min(now_ms.saturating_add(calm_ms));
+        if now_ms < self.wait_until_ms {
+            return None;
+        }
+        // If the move fails, or none is needed, the next look is after this time.
+        self.wait_until_ms = now_ms.saturating_add(calm_ms);
+        let (slots, to) = next_move(registry)?;
+        let mut expected = registry.slots.clone();
+        expected.set(&slots, Some(to));
+        self.expected = Some(expected);
+        Some((slots, to))
+    }
+}
+
+/// The next slots on the way to an even spread, and the shard that gets them. `None` while no master has more
+/// than 10 % above the mean.
+pub fn next_move(registry: &Registry) -> Option<(Vec<SlotRange>, ShardId)> {
+    let mut shards: Vec<(ShardId, Vec<u16>)> = Vec::new();
+    for &shard in registry.shards.keys().filter(|shard| registry.slots.owns_any(**shard)) {
+        let slots = registry.slots.of_shard(shard).flat_map(SlotRange::slots);
+        shards.push((shard, slots.map(SlotId::number).collect()));
+    }
+    // The plan begins with the first one, which gives to the last one.
+    shards.sort_by_key(|(_, slots)| Reverse(slots.len()));
+    let most = shards.first()?.1.len();
+    if most * shards.len() * 10 <= registry.slots.assigned() * 11 {
+        return None;
+    }
+    let masters: Vec<(&[u16], f64)> = shards.iter().map(|(_, slots)| (slots.as_slice(), 1.0)).collect();
+    let first = plan(&masters).into_iter().next()?;
+    let slots = first.slots.into_iter().take(SLOTS_AT_ONCE).filter_map(SlotId::new);
+    Some((SlotRange::fold(slots), shards[first.to].0))
+}
+
+#[cfg(test)]
+mod tests;

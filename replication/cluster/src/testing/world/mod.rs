@@ -1,0 +1,339 @@
+//! A small simulated cluster for the scenes: many cores, messages that are delayed or cut off, a metadata
+//! group that orders changes at once wherever a majority of the voters is reachable, and logs that are only
+//! numbers. Everything follows from one seed.
+
+/// What scenes do to the simulated cluster, and what they look at.
+mod control;
+/// What stands in for the metadata group and for the log streams.
+mod stand_ins;
+/// What stands in for the driver.
+mod actions;
+
+use std::boxed::Box;
+use std::collections::{BTreeMap, BTreeSet};
+use std::string::ToString;
+use std::sync::Arc;
+use std::vec::Vec;
+
+use holdfast_ids::{ClusterId, Epoch, LogPoint, NodeId, ShardId};
+
+use crate::gossip::random::Random;
+use crate::testing::node_number;
+use crate::*;
+
+/// The node timeout in every scene.
+pub const TIMEOUT_MS: u64 = 2000;
+/// How long the metadata group has no leader after it lost one.
+const LEADERLESS_MS: u64 = 300;
+const TICK_MS: u64 = 100;
+const STREAM_MS: u64 = 10;
+
+/// One node: a core, with stand-ins for its driver and its log.
+pub struct Node {
+    pub id: NodeId,
+    core: Option<Cluster>,
+    group: ClusterId,
+    /// The registry that its own metadata log gives; a start begins with it.
+    applied: Arc<Registry>,
+    incarnation: u64,
+    /// What its driver has stored for the next start.
+    remembered: BTreeMap<NodeId, SyncedLog>,
+    pub positions: LogReport,
+    pub log: LogPoint,
+    /// So many bytes at the end of its log are not on its disk.
+    pub unsynced_bytes: u64,
+    role: Option<(ShardId, Epoch, Role)>,
+    fence: Epoch,
+    paused_writes: bool,
+    /// It receives nothing from its master's stream.
+    pub stalled: bool,
+    /// Its log accepts no records.
+    disk_is_full: bool,
+    stream_up_ms: u64,
+    frozen: bool,
+    next_tick_ms: u64,
+    pub settings: Settings,
+    pub no_failover: bool,
+    /// It reports no positions, as a replica that has nothing of its shard yet.
+    pub has_no_log: bool,
+    /// What its slots hold.
+    pub contents: SlotContents,
+}
+
+struct Group {
+    registry: Registry,
+    /// Raft's own voters. They follow the registry's.
+    voting: BTreeSet<NodeId>,
+    leader: Option<NodeId>,
+    leaderless_since_ms: u64,
+}
+
+enum Delivery {
+    Message { to: NodeId, message: Box<Message> },
+    Registry { to: NodeId, registry: Arc<Registry> },
+    Done { to: NodeId, job: Job, done: Done },
+}
+
+/// The simulated cluster.
+pub struct World {
+    pub now_ms: u64,
+    pub nodes: BTreeMap<NodeId, Node>,
+    groups: BTreeMap<ClusterId, Group>,
+    in_flight: BTreeMap<(u64, u64), Delivery>,
+    cut: BTreeSet<(NodeId, NodeId)>,
+    /// Links (from, to) on which a firewall refuses connections.
+    rejecting: BTreeSet<(NodeId, NodeId)>,
+    /// Nodes whose process has ended while the machine runs, so that connections to them are refused.
+    ended_processes: BTreeSet<NodeId>,
+    sequence: u64,
+    rng: Random,
+    pub events: Vec<(u64, NodeId, Event)>,
+    orders: Vec<Order>,
+    pub answers: Vec<Result<(), AskError>>,
+    /// Per shard: the last position acknowledged to a client.
+    pub acknowledged: BTreeMap<ShardId, LogPoint>,
+    pub messages: u64,
+    pub reports: u64,
+    /// Messages of this kind are lost.
+    pub lost_kind: Option<MessageKind>,
+    /// Of the messages from and to these nodes every second one is lost, at random.
+    pub lossy: BTreeSet<NodeId>,
+    /// Nodes that receive no new registries.
+    pub without_registries: BTreeSet<NodeId>,
+    /// Proposals of this node are lost.
+    pub loses_proposals_of: Option<NodeId>,
+    /// Proposals whose outcome a core waits for are not made, and end with this error.
+    pub proposals_fail_with: Option<ProposalError>,
+}
+
+impl World {
+    /// `count` nodes, each alone in a cluster of its own; node `n` is in zone `zone(n)`.
+    pub fn lone(count: u8, seed: u64, zone: impl Fn(u8) -> &'static str) -> Self {
+        let mut world = Self {
+            now_ms: 10_000,
+            nodes: BTreeMap::new(),
+            groups: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
+            cut: BTreeSet::new(),
+            rejecting: BTreeSet::new(),
+            ended_processes: BTreeSet::new(),
+            sequence: 0,
+            rng: Random::new(seed),
+            events: Vec::new(),
+            orders: Vec::new(),
+            answers: Vec::new(),
+            acknowledged: BTreeMap::new(),
+            messages: 0,
+            reports: 0,
+            lost_kind: None,
+            lossy: BTreeSet::new(),
+            without_registries: BTreeSet::new(),
+            loses_proposals_of: None,
+            proposals_fail_with: None,
+        };
+        for n in 1..=count {
+            let cluster = ClusterId([n; 20]);
+            let registry = crate::testing::lone(n, zone(n));
+            world.add_group(cluster, registry);
+            world.add_node(n, cluster);
+            world.start(n);
+        }
+        world
+    }
+
+    /// A cluster with this registry: all nodes are up and have run for two seconds.
+    pub fn with(registry: Registry, seed: u64) -> Self {
+        Self::with_timeout(registry, seed, |_| TIMEOUT_MS)
+    }
+
+    /// The same, with `timeout_ms(n)` as the configuration of node `n`, run until the whole cluster uses one
+    /// value.
+    pub fn with_timeout(registry: Registry, seed: u64, timeout_ms: impl Fn(u8) -> u64) -> Self {
+        let mut world = Self::lone(0, seed, |_| "a");
+        let cluster = registry.cluster;
+        let numbers: Vec<u8> = registry.nodes.keys().map(|id| node_number(*id)).collect();
+        world.add_group(cluster, registry);
+        for n in &numbers {
+            world.add_node(*n, cluster);
+            let node = world.nodes.get_mut(&crate::testing::node_id(*n)).unwrap();
+            node.settings.node_timeout_ms = timeout_ms(*n);
+        }
+        let longest_ms = numbers.iter().map(|n| timeout_ms(*n)).max().unwrap_or(0);
+        for n in numbers {
+            world.start(n);
+        }
+        world.run(2000.max(longest_ms + 500));
+        world.events.clear();
+        world.orders.clear();
+        world
+    }
+
+    fn add_group(&mut self, cluster: ClusterId, registry: Registry) {
+        let group = Group { voting: registry.voters.clone(), registry, leader: None, leaderless_since_ms: 0 };
+        self.groups.insert(cluster, group);
+    }
+
+    fn add_node(&mut self, n: u8, group: ClusterId) {
+        let id = crate::testing::node_id(n);
+        let node = Node {
+            id,
+            core: None,
+            group,
+            applied: Arc::new(self.groups.get(&group).map(|g| g.registry.clone()).unwrap_or_default()),
+            incarnation: 0,
+            remembered: BTreeMap::new(),
+            positions: LogReport { trusted: true, ..LogReport::default() },
+            log: LogPoint::default(),
+            unsynced_bytes: 0,
+            role: None,
+            fence: Epoch::ZERO,
+            paused_writes: false,
+            stalled: false,
+            disk_is_full: false,
+            stream_up_ms: self.now_ms,
+            frozen: false,
+            next_tick_ms: self.now_ms + self.rng.below(TICK_MS as usize) as u64,
+            settings: Settings { node_timeout_ms: TIMEOUT_MS, ..Settings::default() },
+            no_failover: false,
+            has_no_log: false,
+            contents: SlotContents::default(),
+        };
+        self.nodes.insert(id, node);
+    }
+
+    /// Lets `ms` pass.
+    pub fn run(&mut self, ms: u64) {
+        let until = self.now_ms + ms;
+        self.run_until(ms, |world| world.now_ms >= until);
+    }
+
+    /// Lets time pass until `done` holds, at most `ms`. Returns how long it took; `None` when it did not
+    /// happen.
+    pub fn run_until(&mut self, ms: u64, done: impl Fn(&Self) -> bool) -> Option<u64> {
+        let start = self.now_ms;
+        while !done(self) {
+            if self.now_ms >= start + ms {
+                return None;
+            }
+            self.now_ms += 1;
+            self.pass_millisecond();
+        }
+        Some(self.now_ms - start)
+    }
+
+    fn pass_millisecond(&mut self) {
+        self.elect_leaders();
+        while let Some(entry) = self.in_flight.first_entry()
+            && entry.key().0 <= self.now_ms
+        {
+            match entry.remove() {
+                Delivery::Message { to, message } => {
+                    self.feed(to, Input::Received { message, from_ip: Some("127.0.0.1".to_string()) });
+                }
+                Delivery::Registry { to, registry } => self.feed(to, Input::Registry(registry)),
+                Delivery::Done { to, job, done } => self.feed(to, Input::Done(job, done)),
+            }
+        }
+        if self.now_ms.is_multiple_of(STREAM_MS) {
+            self.stream();
+        }
+        let due: Vec<NodeId> =
+            self.nodes.values().filter(|n| n.next_tick_ms <= self.now_ms).map(|n| n.id).collect();
+        for id in due {
+            self.nodes.get_mut(&id).unwrap().next_tick_ms = self.now_ms + TICK_MS;
+            self.catch_up(id);
+            self.report_refused_connections(id);
+            self.report_positions(id);
+            self.feed(id, Input::Tick);
+        }
+    }
+
+    fn is_up(&self, id: NodeId) -> bool {
+        self.nodes.get(&id).is_some_and(|node| node.core.is_some() && !node.frozen)
+    }
+
+    fn connected(&self, a: NodeId, b: NodeId) -> bool {
+        a == b || (!self.cut.contains(&(a, b)) && !self.cut.contains(&(b, a)))
+    }
+
+    /// Tells the core of refused connections. The real links dial missing nodes again and again, beginning as
+    /// soon as a connection ends.
+    fn report_refused_connections(&mut self, id: NodeId) {
+        let refused = |other: &&NodeId| {
+            let is_gone = self.ended_processes.contains(other) && self.connected(id, **other);
+            is_gone || self.rejecting.contains(&(id, **other))
+        };
+        let refusing: Vec<NodeId> = self.nodes.keys().filter(refused).copied().collect();
+        for other in refusing {
+            self.feed(id, Input::ConnectionRefused(other));
+        }
+    }
+
+    fn feed(&mut self, id: NodeId, input: Input) {
+        if !self.is_up(id) || (matches!(input, Input::Registry(_)) && self.without_registries.contains(&id)) {
+            return;
+        }
+        let now_ms = self.now_ms;
+        let node = self.nodes.get_mut(&id).unwrap();
+        if let Input::Registry(registry) = &input {
+            if registry.cluster != node.group {
+                return;
+            }
+            if registry.cluster != node.applied.cluster || registry.version > node.applied.version {
+                node.applied = registry.clone();
+            }
+        }
+        let out = node.core.as_mut().unwrap().step(now_ms, input);
+        node.next_tick_ms = node.next_tick_ms.min(out.wake_at_ms);
+        self.answers.extend(out.answers.into_iter().map(|(_, answer)| answer.map(drop)));
+        self.events.extend(out.events.into_iter().map(|event| (now_ms, id, event)));
+        for order in out.orders {
+            self.carry_out(id, order);
+        }
+        for change in out.propose {
+            if self.can_propose(id) {
+                self.commit(self.nodes[&id].group, change);
+            }
+        }
+        for Send { to, message } in out.send {
+            self.post(id, to, message);
+        }
+    }
+
+    fn can_propose(&self, id: NodeId) -> bool {
+        let group = self.nodes[&id].group;
+        let is_reached = |leader| self.reaches_leader(id, leader) && self.can_commit(leader, group);
+        self.loses_proposals_of != Some(id) && self.groups[&group].leader.is_some_and(is_reached)
+    }
+
+    fn post(&mut self, from: NodeId, to: Destination, message: Message) {
+        let (to, target) = match to {
+            Destination::Node(id) => (id, None),
+            Destination::Address(target) => {
+                (crate::testing::node_id((target.bus_port - 17000) as u8), Some(target))
+            }
+        };
+        self.messages += 1;
+        if let Body::Ping(reports) | Body::Pong(reports) = &message.body {
+            self.reports += reports.len() as u64;
+        }
+        if self.ended_processes.contains(&to)
+            && let Some(target) = target
+        {
+            return self.feed(from, Input::Unreached { target, why: "refused".to_string(), is_final: true });
+        }
+        if self.cut.contains(&(from, to)) || self.lost_kind == Some(message.body.kind()) {
+            return;
+        }
+        if [from, to].iter().any(|node| self.lossy.contains(node)) && self.rng.below(2) == 0 {
+            return;
+        }
+        self.deliver(Delivery::Message { to, message: Box::new(message) });
+    }
+
+    fn deliver(&mut self, delivery: Delivery) {
+        self.sequence += 1;
+        let at = self.now_ms + 1 + self.rng.below(4) as u64;
+        self.in_flight.insert((at, self.sequence), delivery);
+    }
+}

@@ -1,0 +1,267 @@
+//! Where members are. All tasks that dial share one book. A member is known by its id, which it proves in
+//! each hello; an address is only where it was last found. The registry has the addresses that a majority of
+//! the voters agreed on. If a member is not there any more, it is dialed where it, or another member, says
+//! that it is.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use holdfast_cluster::registry::change::{NodeAddress, NodeRecord};
+use holdfast_cluster::{Registry, Whereabouts};
+use holdfast_ids::NodeId;
+use parking_lot::RwLock;
+
+/// At most this many places are tried in turn for a member that does not answer.
+const PLACES_MAX: usize = 8;
+
+/// The addresses of a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NodeAddresses {
+    /// The address of its bus.
+    pub bus: SocketAddr,
+    /// The address of its clients' port.
+    pub data: SocketAddr,
+}
+
+/// The known addresses of all members.
+#[derive(Clone, Default, Debug)]
+pub struct AddressBook(Arc<RwLock<BTreeMap<NodeId, Entry>>>);
+
+#[derive(Clone, Default, Debug)]
+struct Entry {
+    /// What the registry has.
+    recorded: NodeAddress,
+    data_port: u16,
+    /// Where its bus may be. The first place is the one that is dialed.
+    places: Vec<SocketAddr>,
+    /// It has proved its id at the first place, and the connection to it has not failed since.
+    answers: bool,
+    /// Where it last proved its id to this node.
+    proved_at: Option<SocketAddr>,
+    /// It is where the node's last connection came from, and the next one may come from elsewhere.
+    is_seen: bool,
+}
+
+impl Entry {
+    fn at(addresses: NodeAddresses, is_seen: bool) -> Self {
+        let (data_port, places) = (addresses.data.port(), vec![addresses.bus]);
+        Self { data_port, places, is_seen, ..Self::default() }
+    }
+
+    /// Takes over a new address from the registry. A host name is looked up by the driver.
+    fn record(&mut self, address: &NodeAddress) {
+        if self.recorded == *address {
+            return;
+        }
+        (self.recorded, self.data_port, self.is_seen) = (address.clone(), address.port, false);
+        if let Some(bus) = recorded_bus(address)
+            && self.places.first() != Some(&bus)
+        {
+            (self.places, self.answers, self.proved_at) = (vec![bus], false, None);
+        }
+    }
+
+    /// Decides where the member is dialed after it was said to be at `place`: there, unless it answers at
+    /// another place. So a copy of its directory that is started elsewhere does not take its place while it
+    /// lives. Returns whether the connection to it should be made anew, to see whether it still answers.
+    fn hear(&mut self, place: SocketAddr) -> bool {
+        if self.places.contains(&place) {
+            return false; // It is tried in its turn.
+        }
+        self.places.insert(usize::from(self.answers), place);
+        self.places.truncate(PLACES_MAX);
+        self.answers
+    }
+}
+
+/// The address of a bus in a registry record; `None` if the record has a host name, or no address yet.
+fn recorded_bus(address: &NodeAddress) -> Option<SocketAddr> {
+    let ip: IpAddr = address.ip.parse().ok()?;
+    Some(SocketAddr::new(ip, address.bus_port))
+}
+
+impl AddressBook {
+    /// Takes over the registry's nodes and drops all others, except those that the registry forgot lately.
+    /// They still have to be told that they were forgotten, and the connection for that may have to be dialed
+    /// again.
+    pub fn follow(&self, registry: &Registry) {
+        let is_known = |node: &NodeId| registry.nodes.contains_key(node) || registry.forgotten.contains(node);
+        self.0.write().retain(|node, _| is_known(node));
+        self.learn(registry.nodes.values());
+    }
+
+    /// Adds these nodes. A joining node uses them before it has the new cluster's registry.
+    pub fn learn<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeRecord>) {
+        let mut book = self.0.write();
+        nodes.into_iter().for_each(|node| book.entry(node.id).or_default().record(&node.address));
+    }
+
+    /// All nodes whose addresses are known.
+    pub fn nodes(&self) -> Vec<NodeId> {
+        self.0.read().keys().copied().collect()
+    }
+
+    /// Adds a node that is in no registry. Only tests do that.
+    pub fn learn_at(&self, node: NodeId, addresses: NodeAddresses) {
+        self.0.write().insert(node, Entry::at(addresses, false));
+    }
+
+    /// A node has connected from there. That counts until the registry has its address.
+    pub fn saw(&self, node: NodeId, addresses: NodeAddresses) {
+        let mut book = self.0.write();
+        if book.get(&node).is_none_or(|known| known.is_seen) {
+            book.insert(node, Entry::at(addresses, true));
+        }
+    }
+
+    /// A member is said to be there. Returns whether the connection to it should be made anew.
+    pub fn hear(&self, node: NodeId, place: SocketAddr) -> bool {
+        self.0.write().get_mut(&node).is_some_and(|entry| entry.hear(place))
+    }
+
+    /// A node has proved its id there.
+    pub fn note_answer(&self, node: NodeId, place: SocketAddr) {
+        if let Some(entry) = self.0.write().get_mut(&node) {
+            entry.places.retain(|known| *known != place);
+            entry.places.insert(0, place);
+            (entry.answers, entry.proved_at) = (true, Some(place));
+        }
+    }
+
+    /// A node could not be reached there, or does not answer any more: the next of its places is tried.
+    /// Returns whether it was there the last time that it answered, so that a host that refuses connections
+    /// shows that its process has ended.
+    pub fn note_failure(&self, node: NodeId, place: SocketAddr) -> bool {
+        let mut book = self.0.write();
+        let Some(entry) = book.get_mut(&node) else { return true };
+        if entry.places.first() == Some(&place) {
+            entry.answers = false;
+            entry.places.rotate_left(1);
+        }
+        entry.proved_at.is_none_or(|proved_at| proved_at == place)
+    }
+
+    /// The members that answer at other addresses than those in the registry.
+    pub fn moved(&self) -> Vec<Whereabouts> {
+        let book = self.0.read();
+        let moved = book.iter().filter_map(|(node, entry)| {
+            let (recorded, found) = (recorded_bus(&entry.recorded)?, entry.places.first()?);
+            let has_moved = entry.answers && recorded != *found;
+            has_moved.then(|| Whereabouts { node: *node, ip: found.ip().to_string(), bus_port: found.port() })
+        });
+        moved.collect()
+    }
+
+    /// The host names of members that do not answer, each with the port of the bus.
+    pub fn names_to_look_up(&self) -> Vec<(NodeId, String, u16)> {
+        let book = self.0.read();
+        let names = book.iter().filter(|(_, entry)| !entry.answers).flat_map(|(node, entry)| {
+            let NodeAddress { ip, hostname, bus_port, .. } = &entry.recorded;
+            let is_name = |name: &&String| !name.is_empty() && name.parse::<IpAddr>().is_err();
+            [ip, hostname].into_iter().filter(is_name).map(|name| (*node, name.clone(), *bus_port))
+        });
+        names.collect()
+    }
+
+    /// The addresses of a node, if known.
+    pub fn of(&self, node: NodeId) -> Option<NodeAddresses> {
+        let book = self.0.read();
+        let entry = book.get(&node)?;
+        let bus = *entry.places.first()?;
+        Some(NodeAddresses { bus, data: SocketAddr::new(bus.ip(), entry.data_port) })
+    }
+
+    /// Whether a known node has this IP address.
+    pub fn has_ip(&self, ip: IpAddr) -> bool {
+        self.0.read().values().any(|known| known.places.first().is_some_and(|bus| bus.ip() == ip))
+    }
+
+    /// The address of a node's bus, if known.
+    pub fn bus_of(&self, node: NodeId) -> Option<SocketAddr> {
+        self.of(node).map(|addresses| addresses.bus)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_ids::{Incarnation, ShardId, Zone};
+
+    use super::*;
+
+    const NODE: NodeId = NodeId([1; 20]);
+
+    fn place(number: u8) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, number], 17000))
+    }
+
+    fn recorded(ip: &str, hostname: &str) -> NodeRecord {
+        NodeRecord {
+            id: NODE,
+            address: NodeAddress {
+                ip: ip.into(),
+                hostname: hostname.into(),
+                port: 7000,
+                bus_port: 17000,
+                replica_set: None,
+            },
+            zone: Zone::default(),
+            shard: ShardId([1; 20]),
+            incarnation: Incarnation(1),
+            no_failover: false,
+        }
+    }
+
+    fn book(ip: &str) -> AddressBook {
+        let book = AddressBook::default();
+        book.learn([&recorded(ip, "")]);
+        book
+    }
+
+    #[test]
+    fn a_member_that_does_not_answer_is_dialed_where_it_is_said_to_be_and_others_are_told_when_it_answers() {
+        let book = book("127.0.0.1");
+        assert!(!book.hear(NodeId([9; 20]), place(2)), "only members count");
+        assert!(!book.hear(NODE, place(2)), "there is no connection to it");
+        assert_eq!(
+            (book.bus_of(NODE), book.moved()),
+            (Some(place(2)), Vec::new()),
+            "it has proved nothing there"
+        );
+        book.note_answer(NODE, place(2));
+        let found = Whereabouts { node: NODE, ip: "127.0.0.2".into(), bus_port: 17000 };
+        assert_eq!(book.moved(), [found]);
+        book.learn([&recorded("127.0.0.1", "")]);
+        assert_eq!(book.bus_of(NODE), Some(place(2)), "the registry has nothing new");
+        book.learn([&recorded("127.0.0.2", "")]);
+        assert_eq!((book.bus_of(NODE), book.moved()), (Some(place(2)), Vec::new()));
+        book.learn([&recorded("127.0.0.3", "")]);
+        assert_eq!(book.bus_of(NODE), Some(place(3)), "a majority agreed on it");
+    }
+
+    #[test]
+    fn a_copy_does_not_take_the_place_of_a_member_that_answers() {
+        let book = book("127.0.0.1");
+        book.note_answer(NODE, place(1));
+        assert!(book.hear(NODE, place(2)), "it may have moved: the connection shows it");
+        assert_eq!(book.bus_of(NODE), Some(place(1)));
+        book.note_answer(NODE, place(1));
+        assert!(!book.hear(NODE, place(2)), "a copy that repeats itself does not disturb it");
+        assert!(book.note_failure(NODE, place(1)));
+        assert_eq!(book.bus_of(NODE), Some(place(2)));
+        assert!(!book.note_failure(NODE, place(2)), "a refusal there says nothing about its process");
+        assert_eq!(book.bus_of(NODE), Some(place(1)), "all its places are tried in turn");
+    }
+
+    #[test]
+    fn names_are_looked_up_while_a_member_does_not_answer() {
+        let book = AddressBook::default();
+        book.learn([&recorded("node.example", "public.example")]);
+        let names = ["node.example", "public.example"].map(|name| (NODE, name.to_owned(), 17000));
+        assert_eq!((book.bus_of(NODE), book.names_to_look_up()), (None, names.to_vec()));
+        book.hear(NODE, place(4));
+        assert_eq!(book.of(NODE).map(|at| at.data), Some(SocketAddr::from(([127, 0, 0, 4], 7000))));
+        book.note_answer(NODE, place(4));
+        assert!(book.names_to_look_up().is_empty() && book.moved().is_empty());
+    }
+}

@@ -1,0 +1,69 @@
+//! The crate's only access to sockets, tasks, timers and clocks, so that a simulation can replace them.
+//! Clocks, random numbers and threads come from storage's platform module.
+
+/// Sockets and tasks of the operating system.
+#[cfg(not(feature = "simulation"))]
+mod real;
+/// Sockets and tasks of a simulation.
+#[cfg(feature = "simulation")]
+mod simulated;
+
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::time::Duration;
+
+use ring::rand::SystemRandom;
+use ring::signature::Ed25519KeyPair;
+
+pub use holdfast_storage::platform::clock::{monotonic_ns, wall_clock_ms};
+pub use holdfast_storage::platform::locks::LongMutex;
+pub use holdfast_storage::platform::{probe, random, sabotage, threads};
+#[cfg(not(feature = "simulation"))]
+pub use real::*;
+#[cfg(feature = "simulation")]
+pub use simulated::*;
+
+/// Added to the monotonic clock, so that it starts well above 0: the cluster core reads 0 as "never".
+const MONOTONIC_START_MS: u64 = 1_000_000;
+
+/// Milliseconds on a clock that never goes back and starts well above 0.
+pub fn now_ms() -> u64 {
+    ms_of(monotonic_ns())
+}
+
+/// What [`now_ms`] returned when the monotonic clock showed this time.
+pub fn ms_of(monotonic_ns: u64) -> u64 {
+    MONOTONIC_START_MS + monotonic_ns / 1_000_000
+}
+
+/// A new key in PKCS #8; `None` when the operating system gives no random bytes. It takes them from there in
+/// a simulation too, as TLS does: they change only the values of encrypted bytes.
+pub fn new_ed25519_key() -> Option<Vec<u8>> {
+    Some(Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).ok()?.as_ref().to_vec())
+}
+
+/// The addresses of a host, which is an IP address or a name. Waits for the name server.
+///
+/// # Errors
+/// When the name is not known, or the name server does not answer.
+pub fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    Ok((host, port).to_socket_addrs()?.collect())
+}
+
+/// A tokio runtime for one thread.
+///
+/// # Errors
+/// When the operating system lacks a resource that the runtime needs.
+pub fn runtime() -> io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()
+}
+
+/// Returns after `ms` milliseconds.
+pub async fn sleep_ms(ms: u64) {
+    tokio::time::sleep(Duration::from_millis(ms)).await;
+}
+
+/// The result of `work`, or `None` if it is not done within `ms` milliseconds.
+pub async fn within_ms<T>(ms: u64, work: impl Future<Output = T>) -> Option<T> {
+    tokio::time::timeout(Duration::from_millis(ms), work).await.ok()
+}

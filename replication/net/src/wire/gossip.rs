@@ -1,0 +1,349 @@
+//! FORMAT: gossip: messages of the cluster core ([`holdfast_cluster::Message`]) as MessagePack in frames of
+//! kind Gossip: `[version, header, body]`. Variants are written by name and fields by position: new ones go
+//! to the end and need a new version.
+
+use holdfast_cluster::gossip::message::{
+    Body, Header, JoinRequest, LogReport, MeetRefusal, Message, NodeReport, Whereabouts,
+};
+use holdfast_cluster::registry::change::{NodeAddress, NodeRecord, SetMember};
+use holdfast_ids::{ClusterId, Epoch, Incarnation, LogPoint, Lsn, NodeId, ShardId, SlotRange, Zone};
+use serde::{Deserialize, Serialize};
+
+use super::body::{self, BodyError};
+use super::pack::pack_as;
+
+/// Version of these messages. Messages of other versions are refused.
+pub const GOSSIP_VERSION: u16 = 4;
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "LogPoint")]
+struct LogPointDef {
+    #[serde(with = "super::pack")]
+    epoch: Epoch,
+    #[serde(with = "super::pack")]
+    lsn: Lsn,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "LogReport")]
+struct LogReportDef {
+    #[serde(with = "super::pack")]
+    shard: ShardId,
+    #[serde(with = "super::pack")]
+    fence: Epoch,
+    #[serde(with = "super::pack")]
+    written: LogPoint,
+    #[serde(with = "super::pack")]
+    durable_lsn: Lsn,
+    #[serde(with = "super::pack")]
+    applied_lsn: Lsn,
+    whole: bool,
+    outdated: bool,
+    #[serde(skip)]
+    damaged: bool,
+    trusted: bool,
+    stream_down_ms: u64,
+    can_write: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Header")]
+struct HeaderDef {
+    #[serde(with = "super::pack")]
+    cluster: ClusterId,
+    #[serde(with = "super::pack")]
+    sender: NodeId,
+    #[serde(with = "super::pack")]
+    incarnation: Incarnation,
+    registry_version: u64,
+    #[serde(with = "super::pack")]
+    epoch: Epoch,
+    #[serde(with = "super::pack")]
+    current_epoch: Epoch,
+    is_master: bool,
+    can_vote: bool,
+    #[serde(with = "super::pack")]
+    positions: Option<LogReport>,
+    ping_token: u64,
+    grants: Option<u64>,
+    #[serde(with = "super::pack")]
+    remembers: Option<LogPoint>,
+    users_version: u64,
+    confirms_users: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "NodeReport")]
+struct NodeReportDef {
+    #[serde(with = "super::pack")]
+    node: NodeId,
+    idle_ms: u64,
+    suspected: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "NodeAddress")]
+struct NodeAddressDef {
+    ip: String,
+    hostname: String,
+    port: u16,
+    bus_port: u16,
+    #[serde(with = "super::pack", default, skip_serializing_if = "Option::is_none")]
+    replica_set: Option<SetMember>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "SetMember")]
+struct SetMemberDef {
+    name: String,
+    service_port: u16,
+    sentinel_port: u16,
+    is_witness: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "NodeRecord")]
+struct NodeRecordDef {
+    #[serde(with = "super::pack")]
+    id: NodeId,
+    #[serde(with = "super::pack")]
+    address: NodeAddress,
+    #[serde(with = "super::pack")]
+    zone: Zone,
+    #[serde(with = "super::pack")]
+    shard: ShardId,
+    #[serde(with = "super::pack")]
+    incarnation: Incarnation,
+    no_failover: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "JoinRequest")]
+struct JoinRequestDef {
+    #[serde(with = "super::pack")]
+    node: NodeRecord,
+    #[serde(with = "super::pack")]
+    epoch: Epoch,
+    #[serde(with = "super::pack")]
+    claims: Vec<SlotRange>,
+    may_join: bool,
+    token: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Whereabouts")]
+struct WhereaboutsDef {
+    #[serde(with = "super::pack")]
+    node: NodeId,
+    ip: String,
+    bus_port: u16,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "MeetRefusal")]
+enum MeetRefusalDef {
+    TwoClusters,
+    IdTaken,
+    OtherReplicaSet(Option<String>),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Body")]
+enum BodyDef {
+    Ping(#[serde(with = "super::pack")] Vec<NodeReport>),
+    Pong(#[serde(with = "super::pack")] Vec<NodeReport>),
+    Fail {
+        #[serde(with = "super::pack")]
+        node: NodeId,
+    },
+    Meet(#[serde(with = "super::pack")] JoinRequest),
+    Welcome {
+        token: u64,
+        #[serde(with = "super::pack")]
+        seeds: Vec<NodeRecord>,
+    },
+    MeetRefused {
+        token: u64,
+        #[serde(with = "super::pack")]
+        why: MeetRefusal,
+    },
+    HandoverReady {
+        #[serde(with = "super::pack")]
+        shard: ShardId,
+        #[serde(with = "super::pack")]
+        epoch: Epoch,
+        #[serde(with = "super::pack")]
+        end: LogPoint,
+    },
+    LeaseWithheld {
+        #[serde(with = "super::pack")]
+        shard: ShardId,
+        #[serde(with = "super::pack")]
+        epoch: Epoch,
+        idle_ms: u64,
+    },
+    Addresses(#[serde(with = "super::pack")] Vec<Whereabouts>),
+    PassedOn(#[serde(with = "super::pack")] Header),
+}
+
+pack_as! {
+    LogPoint => LogPointDef,
+    LogReport => LogReportDef,
+    Header => HeaderDef,
+    NodeReport => NodeReportDef,
+    NodeAddress => NodeAddressDef,
+    SetMember => SetMemberDef,
+    NodeRecord => NodeRecordDef,
+    JoinRequest => JoinRequestDef,
+    Whereabouts => WhereaboutsDef,
+    MeetRefusal => MeetRefusalDef,
+    Body => BodyDef,
+}
+
+#[derive(Serialize, Deserialize)]
+struct MessageForm(u16, #[serde(with = "super::pack")] Header, #[serde(with = "super::pack")] Body);
+
+/// Encodes a message.
+///
+/// # Errors
+/// Never in practice: the encoder writes into memory.
+pub fn encode(message: Message) -> Result<Vec<u8>, BodyError> {
+    body::encode(&MessageForm(GOSSIP_VERSION, message.header, message.body))
+}
+
+/// Decodes a message.
+///
+/// # Errors
+/// When the bytes are not a gossip message, or one of another version.
+pub fn decode(bytes: &[u8]) -> Result<Message, BodyError> {
+    let MessageForm(version, header, body) = body::decode(bytes)?;
+    if version != GOSSIP_VERSION {
+        return Err(BodyError(format!(
+            "gossip of version {version}; this node speaks version {GOSSIP_VERSION}"
+        )));
+    }
+    Ok(Message { header, body })
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_ids::SlotId;
+    use holdfast_test_support::samples;
+
+    use super::*;
+
+    fn header() -> Header {
+        Header {
+            cluster: ClusterId([1; 20]),
+            sender: NodeId([2; 20]),
+            incarnation: Incarnation(3),
+            registry_version: 4,
+            epoch: Epoch(5),
+            current_epoch: Epoch(u64::MAX),
+            is_master: true,
+            can_vote: true,
+            positions: Some(LogReport {
+                shard: ShardId([6; 20]),
+                fence: Epoch(7),
+                written: LogPoint { epoch: Epoch(8), lsn: Lsn(9) },
+                durable_lsn: Lsn(10),
+                applied_lsn: Lsn(11),
+                whole: true,
+                outdated: false,
+                damaged: false,
+                trusted: true,
+                stream_down_ms: 12,
+                can_write: false,
+            }),
+            ping_token: 13,
+            grants: Some(u64::MAX),
+            remembers: Some(LogPoint { epoch: Epoch(14), lsn: Lsn(15) }),
+            users_version: 16,
+            confirms_users: Some(17),
+        }
+    }
+
+    fn record() -> NodeRecord {
+        NodeRecord {
+            id: NodeId([9; 20]),
+            address: NodeAddress {
+                ip: "::1".into(),
+                hostname: "h".into(),
+                port: 7000,
+                bus_port: 17000,
+                replica_set: None,
+            },
+            zone: Zone("rack".into()),
+            shard: ShardId([8; 20]),
+            incarnation: Incarnation(2),
+            no_failover: true,
+        }
+    }
+
+    fn one_of_each() -> Vec<Body> {
+        let slots =
+            |first, last| SlotRange { first: SlotId::new(first).unwrap(), last: SlotId::new(last).unwrap() };
+        let reports = vec![NodeReport { node: NodeId([3; 20]), idle_ms: u64::MAX, suspected: true }];
+        let request = JoinRequest {
+            node: record(),
+            epoch: Epoch(1),
+            claims: vec![slots(0, 5460), slots(16383, 16383)],
+            may_join: true,
+            token: 77,
+        };
+        vec![
+            Body::Ping(reports.clone()),
+            Body::Pong(reports),
+            Body::Fail { node: NodeId([4; 20]) },
+            Body::Meet(request),
+            Body::Welcome { token: 77, seeds: vec![record(), record()] },
+            Body::MeetRefused { token: 77, why: MeetRefusal::OtherReplicaSet(Some("main".into())) },
+            Body::HandoverReady {
+                shard: ShardId([1; 20]),
+                epoch: Epoch(2),
+                end: LogPoint { epoch: Epoch(1), lsn: Lsn(3) },
+            },
+            Body::LeaseWithheld { shard: ShardId([1; 20]), epoch: Epoch(2), idle_ms: 3 },
+            Body::Addresses(vec![Whereabouts { node: NodeId([5; 20]), ip: "::1".into(), bus_port: 17000 }]),
+            Body::PassedOn(header()),
+        ]
+    }
+
+    #[test]
+    fn messages_have_the_bytes_of_the_samples() {
+        let written = samples::of_each(&one_of_each(), |body| {
+            encode(Message { header: header(), body: body.clone() }).unwrap()
+        });
+        samples::check("gossip", &written);
+    }
+
+    #[test]
+    fn every_message_is_decoded_as_it_was_encoded_but_not_from_fewer_or_more_bytes() {
+        for body in one_of_each() {
+            let message = Message { header: header(), body };
+            let mut bytes = encode(message.clone()).unwrap();
+            assert_eq!(decode(&bytes).unwrap(), message);
+            for length in 0..bytes.len() {
+                assert!(decode(&bytes[..length]).is_err(), "{length} bytes of {message:?}");
+            }
+            bytes.push(0);
+            assert!(decode(&bytes).is_err());
+            bytes.pop();
+            // The version is the second byte, after the array's header.
+            bytes[1] += 1;
+            assert!(decode(&bytes).unwrap_err().to_string().contains("version 4"));
+        }
+    }
+
+    #[test]
+    fn invalid_slots_and_reversed_ranges_are_refused() {
+        #[derive(Serialize, Deserialize)]
+        struct Ranges(#[serde(with = "crate::wire::pack")] Vec<SlotRange>);
+        for pair in [(5u16, 4u16), (0, 16384), (65535, 65535)] {
+            let bytes = body::encode(&vec![pair]).unwrap();
+            assert!(body::decode::<Ranges>(&bytes).is_err(), "{pair:?}");
+        }
+        let bytes = body::encode(&vec![(4u16, 5u16)]).unwrap();
+        assert_eq!(body::decode::<Ranges>(&bytes).unwrap().0.len(), 1);
+    }
+}

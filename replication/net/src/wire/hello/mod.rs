@@ -1,0 +1,479 @@
+//! FORMAT: the hello, the first frames of every connection of the bus, after the handshake of TLS 1.3. Each
+//! side says who it is, the dialer says what the connection is for, and both prove that they know
+//! `cluster-secret`. MessagePack arrays in frames of kind Hello.
+//!
+//! ```text
+//! dialer → listener   Hello     its versions, the connection's kind, its id and start, the id it expects, a proof for each of its secrets
+//! listener → dialer   Welcome   the version chosen, its id and start, whether it takes the dialer for that node, its cluster and member key, a proof
+//!
+//! proof = HMAC-SHA256(secret, "holdfast bus: dialer\0" or "holdfast bus: listener\0", then the tls-exporter of RFC 9266)
+//! ```
+//!
+//! The exporter differs for each TLS session. So a proof is worthless in another one: it cannot be replayed,
+//! and an attacker between two nodes cannot pass it on. It names the prover's role, so it cannot be sent
+//! back.
+//!
+//! The dialer proves itself first. A stranger who connects gets the certificate and nothing else, and so
+//! cannot try guesses of the secret offline. A stranger whom a node dials can: the secret must be random.
+//!
+//! A node may know several secrets (`secrets.rs`). The listener takes the first of its own that the dialer
+//! has proved, and answers with that. It chooses the highest version that both speak.
+//!
+//! A copy of a node's directory has the node's id and secret, but another start. Neither side goes on with a
+//! start that is not the node's (`start_book.rs`).
+
+use std::io::{self, ErrorKind};
+
+use holdfast_cluster::membership::join::Target;
+use holdfast_cluster::{StartClaim, Verdict};
+use holdfast_ids::{Incarnation, NodeId};
+use ring::hmac;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_bytes::{ByteArray, ByteBuf};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::platform;
+use crate::wire::certificates::Certificates;
+use crate::wire::frame::{FrameError, FrameKind};
+use crate::wire::frame_io::{FrameReader, FrameWriter};
+use crate::wire::secrets::{Membership, Secrets, SharedSecrets};
+use crate::wire::start_book::StartBook;
+use crate::wire::tls::{self, TlsReader, TlsWriter};
+
+/// The oldest version of what follows the hello that this build speaks.
+pub const OLDEST_VERSION: u16 = 2;
+/// The newest version that this build speaks.
+pub const NEWEST_VERSION: u16 = 2;
+/// A hello that takes longer fails. It is long, because it includes the TLS handshake and several round
+/// trips, for each of which both processes have to get a processor.
+pub const HELLO_TIME_MS: u64 = 10_000;
+
+/// What to do about a refusal.
+const SAME_SECRET: &str = "Set the same cluster-secret on all nodes; without one a node can join only with the password of a user `default` that has all rights";
+
+const PROOF_OF_DIALER: &[u8] = b"holdfast bus: dialer\0";
+const PROOF_OF_LISTENER: &[u8] = b"holdfast bus: listener\0";
+
+type Id = ByteArray<20>;
+
+#[derive(Serialize, Deserialize)]
+struct Hello {
+    oldest_version: u16,
+    newest_version: u16,
+    kind: u8,
+    node: Id,
+    dialed: Option<Id>,
+    has_secret: bool,
+    start: Start,
+    proofs: Vec<ByteBuf>,
+}
+
+/// Which start of its node a process is, and the port of its bus.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Start {
+    incarnation: u64,
+    follows: Vec<u64>,
+    bus_port: u16,
+}
+
+impl Start {
+    fn of(me: &Identity) -> Self {
+        let follows = me.start.follows.iter().map(|start| start.0).collect();
+        Self { incarnation: me.start.incarnation.0, follows, bus_port: me.bus_port }
+    }
+
+    fn claim(&self) -> StartClaim {
+        let follows = self.follows.iter().copied().map(Incarnation).collect();
+        StartClaim { incarnation: Incarnation(self.incarnation), follows }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Welcome {
+    version: u16,
+    node: Id,
+    start: Start,
+    #[serde(with = "VerdictDef")]
+    verdict: Verdict,
+    membership: Membership,
+    proof: ByteBuf,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Verdict")]
+enum VerdictDef {
+    Welcome,
+    Unclear,
+    Copy {
+        at: String,
+    },
+    Outdated {
+        #[serde(with = "super::pack")]
+        recorded: Incarnation,
+    },
+}
+
+/// What a node proves about itself in a hello.
+#[derive(Clone, Debug)]
+pub struct Identity {
+    /// This node's id.
+    pub node: NodeId,
+    /// The secrets that it proves to know and accepts. Copies of the identity share them.
+    pub secrets: SharedSecrets,
+    /// The certificate that it shows, and those that it accepts.
+    pub certificates: Certificates,
+    /// Which start of the node this is.
+    pub start: StartClaim,
+    /// The port of the node's bus, as it announces it.
+    pub bus_port: u16,
+    /// The starts of the other members.
+    pub starts: StartBook,
+}
+
+impl Identity {
+    /// A node with its secrets, or with a single one.
+    pub fn new(node: NodeId, secrets: impl Into<Secrets>) -> Self {
+        let (start, starts) = (StartClaim::default(), StartBook::default());
+        let (secrets, certificates) = (SharedSecrets::new(secrets.into()), Certificates::default());
+        Self { node, secrets, certificates, start, bus_port: 0, starts }
+    }
+}
+
+/// Why a hello failed.
+#[derive(Debug, thiserror::Error)]
+pub enum HelloError {
+    /// The connection failed, or a frame was invalid.
+    #[error("no hello: {0}")]
+    Frame(FrameError),
+    /// The other side does not speak TLS 1.3, or one side refuses the other's certificate.
+    #[error(
+        "TLS failed: {0}. With tls-replication or tls-cluster, each node needs a certificate of an authority in the others' tls-ca-cert-file"
+    )]
+    Tls(rustls::Error),
+    /// The other side closed the connection. A listener that does not accept the proof gives no other answer.
+    #[error(
+        "the other node hung up during the hello: it has stopped, has another cluster-secret, refuses this node's certificate, or runs without cluster-enabled. {SAME_SECRET}"
+    )]
+    HungUp,
+    /// The hello took longer than [`HELLO_TIME_MS`].
+    #[error("no hello within {HELLO_TIME_MS} ms")]
+    TooLate,
+    /// A frame arrived whose content is not the expected message.
+    #[error("no hello: {0}")]
+    Malformed(String),
+    /// The two nodes have no version in common.
+    #[error(
+        "the other node speaks versions {oldest} to {newest} of the bus, this one {OLDEST_VERSION} to {NEWEST_VERSION}"
+    )]
+    Version {
+        /// The oldest version that the other node speaks.
+        oldest: u16,
+        /// The newest version that it speaks.
+        newest: u16,
+        /// The id that it claims, if it sent one.
+        claimed: Option<NodeId>,
+    },
+    /// The other node does not know the secret.
+    #[error("{} {}. {SAME_SECRET}", if *.has_none { "no cluster-secret from" } else { "a wrong cluster-secret from" }, Claimed(*.claimed))]
+    Secret {
+        /// The id that it claims.
+        claimed: NodeId,
+        /// It has no secret at all.
+        has_none: bool,
+    },
+    /// The other node knows the secret, but is not the one that was dialed.
+    #[error("node {found} is where node {dialed} was dialed")]
+    AnotherNode {
+        /// The node that the dialer expected.
+        dialed: NodeId,
+        /// The node that answered.
+        found: NodeId,
+    },
+    /// Both ends are this node.
+    #[error("this node dialed itself")]
+    Myself,
+    /// The other end has this node's id and is another process: one of the two runs on a copy of the other's
+    /// directory.
+    #[error("another process has this node's id: one of the two runs on a copy of the other's directory")]
+    Twin,
+    /// The other node does not take this process for the node whose id it has.
+    #[error("node {by} does not take this process for the node whose directory it has: {}", verdict_text(.verdict))]
+    NotTaken {
+        /// The other node.
+        by: NodeId,
+        /// Why.
+        verdict: Verdict,
+        /// This process's start, as the other node judged it.
+        start: Incarnation,
+    },
+    /// The other end has the id of a member and is not that node.
+    #[error("what says to be node {claimed} is not that node: {}", verdict_text(.verdict))]
+    NotTheNode {
+        /// The id that it claims.
+        claimed: NodeId,
+        /// Why.
+        verdict: Verdict,
+    },
+}
+
+impl From<io::Error> for HelloError {
+    fn from(error: io::Error) -> Self {
+        use ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+        match error.downcast::<rustls::Error>() {
+            Ok(error) => Self::Tls(error),
+            // A listener that closes a connection with unread bytes resets it.
+            Err(error) => match error.kind() {
+                ConnectionReset | BrokenPipe | ConnectionAborted | UnexpectedEof => Self::HungUp,
+                _ => Self::Frame(error.into()),
+            },
+        }
+    }
+}
+
+impl From<FrameError> for HelloError {
+    fn from(error: FrameError) -> Self {
+        match error {
+            FrameError::Io(error) => error.into(),
+            other => Self::Frame(other),
+        }
+    }
+}
+
+impl HelloError {
+    /// The node id that the refused peer claimed, if it sent one.
+    pub fn claimed(&self) -> Option<NodeId> {
+        match self {
+            Self::Secret { claimed, .. } => Some(*claimed),
+            Self::Version { claimed, .. } => *claimed,
+            Self::AnotherNode { found, .. } => Some(*found),
+            Self::NotTheNode { claimed, .. } => Some(*claimed),
+            _ => None,
+        }
+    }
+}
+
+fn verdict_text(verdict: &Verdict) -> String {
+    match verdict {
+        Verdict::Welcome => "it is".to_owned(),
+        Verdict::Unclear => "the node was heard elsewhere a moment ago, and may still run there".to_owned(),
+        Verdict::Copy { at } => format!("the node runs at {at}, and this is a copy of its directory"),
+        Verdict::Outdated { .. } => "the directory is older than the node's last start".to_owned(),
+    }
+}
+
+struct Claimed(NodeId);
+
+impl std::fmt::Display for Claimed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "somebody who says to be node {}", self.0)
+    }
+}
+
+/// A connection after its hello.
+#[derive(Debug)]
+pub struct Connection<R, W> {
+    /// The node at the other end.
+    pub peer: NodeId,
+    /// Which start of that node it is.
+    pub start: Incarnation,
+    /// The port of that node's bus, as it announces it.
+    pub bus_port: u16,
+    /// The cluster of the node that was dialed. A dialer does not tell its own.
+    pub membership: Option<Membership>,
+    /// The receiving half.
+    pub reader: FrameReader<TlsReader<R>>,
+    /// The sending half.
+    pub writer: FrameWriter<TlsWriter<W>>,
+}
+
+impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Connection<R, W> {
+    /// The kind of the connection.
+    pub fn kind(&self) -> FrameKind {
+        self.reader.kind()
+    }
+}
+
+/// The dialer's side of a hello, on the two halves of a new connection to the IP address `to`. `dialed` is
+/// the node that should answer, if that is known.
+///
+/// # Errors
+/// When the other side does not prove that it knows the secret, is not the node dialed, or takes too long.
+pub async fn dial<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+    (reader, writer): (R, W),
+    me: &Identity,
+    kind: FrameKind,
+    dialed: Option<NodeId>,
+    to: &str,
+) -> Result<Connection<R, W>, HelloError> {
+    platform::within_ms(HELLO_TIME_MS, dial_untimed((reader, writer), me, kind, dialed, to))
+        .await
+        .unwrap_or(Err(HelloError::TooLate))
+}
+
+/// The listener's side of a hello, on the two halves of a connection just accepted from the IP address
+/// `from`.
+///
+/// # Errors
+/// When the other side does not prove in time that it knows the secret: it has learned nothing then. Also
+/// when it expected another node, or is this node itself. The caller closes the connection.
+pub async fn accept<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+    (reader, writer): (R, W),
+    me: &Identity,
+    from: &str,
+) -> Result<Connection<R, W>, HelloError> {
+    platform::within_ms(HELLO_TIME_MS, accept_untimed((reader, writer), me, from))
+        .await
+        .unwrap_or(Err(HelloError::TooLate))
+}
+
+async fn dial_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+    (reader, writer): (R, W),
+    me: &Identity,
+    kind: FrameKind,
+    dialed: Option<NodeId>,
+    to: &str,
+) -> Result<Connection<R, W>, HelloError> {
+    let (reader, writer) = tls::dial((reader, writer), &me.certificates).await?;
+    let binding = reader.channel_binding()?;
+    let mut reader = FrameReader::new(reader, FrameKind::Hello);
+    let mut writer = FrameWriter::new(writer, FrameKind::Hello);
+    let secrets = me.secrets.all();
+    let hello = Hello {
+        oldest_version: OLDEST_VERSION,
+        newest_version: NEWEST_VERSION,
+        kind: kind.number(),
+        node: Id::new(me.node.0),
+        dialed: dialed.map(|node| Id::new(node.0)),
+        has_secret: me.secrets.has_cluster_secret(),
+        start: Start::of(me),
+        proofs: secrets.iter().map(|secret| prove(secret, PROOF_OF_DIALER, &binding)).collect(),
+    };
+    send(&mut writer, &hello).await?;
+    let Welcome { version, node, start, verdict, membership, proof } = receive(&mut reader).await?;
+    let found = NodeId(node.into_array());
+    let Some(secret) = secrets.iter().find(|secret| proves(&proof, secret, PROOF_OF_LISTENER, &binding))
+    else {
+        // A listener that knows the secret would have refused our proof and closed the connection. This one
+        // went on without knowing it.
+        return Err(HelloError::Secret { claimed: found, has_none: false });
+    };
+    if !(OLDEST_VERSION..=NEWEST_VERSION).contains(&version) {
+        return Err(HelloError::Version { oldest: version, newest: version, claimed: Some(found) });
+    }
+    if found == me.node && start != hello.start {
+        return Err(HelloError::Twin);
+    }
+    check_peer(me.node, dialed, found)?;
+    check_start(me, found, &start, to)?;
+    if verdict != Verdict::Welcome {
+        return Err(HelloError::NotTaken { by: found, verdict, start: me.start.incarnation });
+    }
+    me.secrets.note_hello(found, secret);
+    Ok(Connection {
+        peer: found,
+        start: Incarnation(start.incarnation),
+        bus_port: start.bus_port,
+        membership: Some(membership),
+        reader: reader.for_kind(kind),
+        writer: writer.for_kind(kind),
+    })
+}
+
+async fn accept_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+    (reader, writer): (R, W),
+    me: &Identity,
+    from: &str,
+) -> Result<Connection<R, W>, HelloError> {
+    let (reader, writer) = tls::accept((reader, writer), &me.certificates).await?;
+    let binding = reader.channel_binding()?;
+    let mut reader = FrameReader::new(reader, FrameKind::Hello);
+    let mut writer = FrameWriter::new(writer, FrameKind::Hello);
+    let hello: Hello = receive(&mut reader).await?;
+    let claimed = NodeId(hello.node.into_array());
+    let version = hello.newest_version.min(NEWEST_VERSION);
+    if version < hello.oldest_version.max(OLDEST_VERSION) {
+        let (oldest, newest) = (hello.oldest_version, hello.newest_version);
+        return Err(HelloError::Version { oldest, newest, claimed: Some(claimed) });
+    }
+    let kind = FrameKind::of_number(hello.kind)
+        .filter(|kind| *kind != FrameKind::Hello)
+        .ok_or_else(|| HelloError::Malformed(format!("unknown kind of connection {}", hello.kind)))?;
+    let is_proven =
+        |secret: &&Vec<u8>| hello.proofs.iter().any(|proof| proves(proof, secret, PROOF_OF_DIALER, &binding));
+    let secrets = me.secrets.all();
+    let Some(secret) = secrets.iter().find(is_proven) else {
+        return Err(HelloError::Secret { claimed, has_none: !hello.has_secret });
+    };
+    let taken = if claimed == me.node { Ok(()) } else { check_start(me, claimed, &hello.start, from) };
+    let verdict = match &taken {
+        Err(HelloError::NotTheNode { verdict, .. }) => verdict.clone(),
+        _ => Verdict::Welcome,
+    };
+    let (node, proof) = (Id::new(me.node.0), prove(secret, PROOF_OF_LISTENER, &binding));
+    let membership = me.secrets.membership();
+    send(&mut writer, &Welcome { version, node, start: Start::of(me), verdict, membership, proof }).await?;
+    if claimed == me.node {
+        return Err(HelloError::Myself);
+    }
+    match hello.dialed.map(|dialed| NodeId(dialed.into_array())) {
+        Some(dialed) if dialed != me.node => return Err(HelloError::AnotherNode { dialed, found: me.node }),
+        _ => {}
+    }
+    taken?;
+    me.secrets.note_hello(claimed, secret);
+    Ok(Connection {
+        peer: claimed,
+        start: Incarnation(hello.start.incarnation),
+        bus_port: hello.start.bus_port,
+        membership: None,
+        reader: reader.for_kind(kind),
+        writer: writer.for_kind(kind),
+    })
+}
+
+/// Checks that the node that answered is the expected one, and not this node itself.
+fn check_peer(me: NodeId, dialed: Option<NodeId>, found: NodeId) -> Result<(), HelloError> {
+    match dialed {
+        Some(dialed) if dialed != found => Err(HelloError::AnotherNode { dialed, found }),
+        _ if found == me => Err(HelloError::Myself),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that the process at the other end is the node whose id it has.
+fn check_start(me: &Identity, claimed: NodeId, start: &Start, ip: &str) -> Result<(), HelloError> {
+    let place = Target { ip: ip.to_owned(), bus_port: start.bus_port };
+    match me.starts.judge(claimed, &start.claim(), &place) {
+        Verdict::Welcome => Ok(()),
+        verdict => Err(HelloError::NotTheNode { claimed, verdict }),
+    }
+}
+
+/// The proof that the side with this role knows the secret, in the TLS session with this channel binding.
+fn prove(secret: &[u8], role: &[u8], binding: &[u8; 32]) -> ByteBuf {
+    ByteBuf::from(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), &[role, binding].concat()).as_ref())
+}
+
+/// Whether `proof` is what [`prove`] makes. Compares in constant time.
+fn proves(proof: &[u8], secret: &[u8], role: &[u8], binding: &[u8; 32]) -> bool {
+    hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, secret), &[role, binding].concat(), proof).is_ok()
+}
+
+async fn send<W: AsyncWrite + Unpin>(
+    writer: &mut FrameWriter<W>,
+    message: &impl Serialize,
+) -> Result<(), HelloError> {
+    let body = rmp_serde::to_vec(message).map_err(|error| HelloError::Malformed(error.to_string()))?;
+    Ok(writer.send(&body).await?)
+}
+
+async fn receive<R: AsyncRead + Unpin, M: DeserializeOwned>(
+    reader: &mut FrameReader<R>,
+) -> Result<M, HelloError> {
+    let body = reader.next().await?.ok_or(HelloError::HungUp)?;
+    rmp_serde::from_slice(&body).map_err(|error| HelloError::Malformed(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests;

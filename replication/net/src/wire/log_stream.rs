@@ -1,0 +1,288 @@
+//! FORMAT: messages of the log stream, as MessagePack arrays in the bus's frames.
+//!
+//! ```text
+//! replica → master   Follow, then Ack whenever a position moves, Heartbeat when nothing does, Leaves before it goes away
+//! master → replica   Refused, or: [CutTo] Chunk…, or: CopyBegins Image… CopyEnds Chunk…; Heartbeat when idle
+//!
+//! member → member    AskLog, repeatedly: asks for records that are damaged in its own log
+//! member → member    LogBytes to each AskLog, or OtherHistory or Refused, which end the connection
+//! ```
+//!
+//! Variants are written by name and fields by position: new ones go to the end. A node that receives a
+//! message it does not know closes the connection, as it does for a message out of turn. So a question that
+//! older nodes do not know needs no version of its own.
+
+use std::borrow::Cow;
+
+use bytes::BytesMut;
+use serde::{Deserialize, Serialize};
+
+use super::body::{self, BodyError};
+
+/// Version of these messages.
+pub const LOG_STREAM_VERSION: u16 = 1;
+
+/// One message. A decoded message borrows the log's bytes from the frame's body.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Message<'a> {
+    /// The replica's first message: what its log holds, and which shard and epoch it expects of the master.
+    Follow {
+        /// The shard (20 bytes).
+        #[serde(with = "serde_bytes")]
+        shard: Vec<u8>,
+        /// Epochs of its log: (epoch, LSN of the first record), ascending.
+        history: Vec<(u64, u64)>,
+        /// LSN at which its log begins.
+        first_lsn: u64,
+        /// Epoch of its last record.
+        end_epoch: u64,
+        /// LSN at which its log ends.
+        end_lsn: u64,
+        /// The shard's newest epoch that the replica knows. It does not follow a master of an older one.
+        fence: u64,
+        /// An interrupted full copy that could be continued.
+        copy: Option<CopyProgress>,
+        /// The port of the replica's clients.
+        data_port: u16,
+    },
+    /// Whole records of the log. A group of records that is too long for one chunk continues in the next one.
+    Chunk {
+        /// The master's epoch.
+        epoch: u64,
+        /// LSN of the first byte.
+        at: u64,
+        /// End of everything that was acknowledged to clients: a log that has it is complete.
+        committed_lsn: u64,
+        /// The log's bytes, unchanged.
+        #[serde(borrow, with = "serde_bytes")]
+        bytes: Cow<'a, [u8]>,
+    },
+    /// Up to here the replica's log is the same as the master's. The replica sets the rest aside.
+    CutTo {
+        /// The master's epoch.
+        epoch: u64,
+        /// LSN at which the replica truncates its log.
+        lsn: u64,
+    },
+    /// A full copy begins: images of all slots, then the log.
+    CopyBegins {
+        /// The master's epoch.
+        epoch: u64,
+        /// After the images the log is sent from this LSN on.
+        start_lsn: u64,
+        /// The epochs that begin below `start_lsn`: (epoch, LSN of the first record), ascending.
+        history: Vec<(u64, u64)>,
+        /// The first slot that is sent. It is above 0 when an interrupted copy continues.
+        resume_slot: u16,
+    },
+    /// One chunk of one slot's image.
+    Image {
+        /// The master's epoch.
+        epoch: u64,
+        /// The chunk, in the format of image files.
+        #[serde(with = "serde_bytes")]
+        bytes: Vec<u8>,
+    },
+    /// All images were sent.
+    CopyEnds {
+        /// The master's epoch.
+        epoch: u64,
+    },
+    /// How far the replica's log has come.
+    Ack {
+        /// The epoch in which the replica follows.
+        epoch: u64,
+        /// End of what was handed to its kernel.
+        written: u64,
+        /// End of what is on its disk.
+        durable: u64,
+        /// End of what is applied to its slots.
+        applied: u64,
+    },
+    /// The sender is alive.
+    Heartbeat {
+        /// The sender's epoch.
+        epoch: u64,
+        /// As `committed_lsn` in Chunk; zero from a replica.
+        committed_lsn: u64,
+    },
+    /// The sender ends the connection.
+    Refused {
+        /// Why, for the receiver's log.
+        reason: String,
+    },
+    /// Sent in place of Follow to any member of the shard, master or not: asks for the records of its log
+    /// from `from` on. The other fields describe the asking node's log, so that it is not sent records of
+    /// another history.
+    AskLog {
+        /// The shard (20 bytes).
+        #[serde(with = "serde_bytes")]
+        shard: Vec<u8>,
+        /// Epochs of the damaged log: (epoch, LSN of the first record), ascending.
+        history: Vec<(u64, u64)>,
+        /// LSN at which the damaged log begins.
+        first_lsn: u64,
+        /// Epoch of its last record.
+        end_epoch: u64,
+        /// LSN at which it ends.
+        end_lsn: u64,
+        /// LSN of the first record that is wanted.
+        from: u64,
+    },
+    /// The answer to AskLog: whole records from the wanted one on, which the sender has verified. At least
+    /// one, as many as a chunk holds, and none from beyond the point where the two logs part.
+    LogBytes {
+        /// LSN of the first byte.
+        at: u64,
+        /// The log's bytes, unchanged.
+        #[serde(with = "serde_bytes")]
+        bytes: Vec<u8>,
+    },
+    /// The answer of the shard's master to AskLog, if its log has other records at the wanted LSN, because
+    /// the asking node was replaced as master: no member acknowledged what the asking node has there. (Older
+    /// versions answer Refused.)
+    OtherHistory {
+        /// The epoch at which the sender leads. It is newer than all epochs in the question.
+        epoch: u64,
+        /// Up to here the two logs are the same.
+        same: u64,
+    },
+    /// The replica is about to stop or to join another shard. The master is to have it dropped from the
+    /// in-sync set.
+    Leaves {
+        /// The epoch in which the replica follows.
+        epoch: u64,
+    },
+}
+
+/// How far a full copy has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CopyProgress {
+    /// The master's epoch when it began.
+    pub epoch: u64,
+    /// After the images the log is to be sent from this LSN on.
+    pub start_lsn: u64,
+    /// All slots below this one have arrived.
+    pub next_slot: u16,
+}
+
+impl<'a> Message<'a> {
+    /// Encodes the message.
+    ///
+    /// # Errors
+    /// Never in practice: the encoder writes into memory.
+    pub fn encode(&self) -> Result<Vec<u8>, BodyError> {
+        body::encode(self)
+    }
+
+    /// Encodes the message and appends it to `out`.
+    ///
+    /// # Errors
+    /// As [`Self::encode`].
+    pub fn encode_into(&self, out: &mut BytesMut) -> Result<(), BodyError> {
+        body::encode_into(self, out)
+    }
+
+    /// Decodes the one message that `bytes` hold.
+    ///
+    /// # Errors
+    /// When the bytes are cut short, hold an unknown message, or more than one.
+    pub fn decode(bytes: &'a [u8]) -> Result<Self, BodyError> {
+        body::decode_borrowed(bytes)
+    }
+
+    /// The sender's epoch, which the receiver checks against its fence. `None` for messages that are sent
+    /// before the replica follows.
+    pub fn epoch(&self) -> Option<u64> {
+        match *self {
+            Self::Chunk { epoch, .. }
+            | Self::CutTo { epoch, .. }
+            | Self::CopyBegins { epoch, .. }
+            | Self::Image { epoch, .. }
+            | Self::CopyEnds { epoch }
+            | Self::Ack { epoch, .. }
+            | Self::Heartbeat { epoch, .. }
+            | Self::Leaves { epoch } => Some(epoch),
+            Self::Follow { .. }
+            | Self::Refused { .. }
+            | Self::AskLog { .. }
+            | Self::LogBytes { .. }
+            | Self::OtherHistory { .. } => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_test_support::samples;
+
+    use super::*;
+
+    fn one_of_each() -> Vec<Message<'static>> {
+        vec![
+            Message::Follow {
+                shard: vec![7; 20],
+                history: vec![(1, 0), (3, 500)],
+                first_lsn: 1,
+                end_epoch: 3,
+                end_lsn: 900,
+                fence: 4,
+                copy: Some(CopyProgress { epoch: 4, start_lsn: 300, next_slot: 16384 }),
+                data_port: 7000,
+            },
+            Message::Chunk { epoch: 4, at: 900, committed_lsn: 880, bytes: vec![0, 255, 3].into() },
+            Message::CutTo { epoch: 4, lsn: 500 },
+            Message::CopyBegins { epoch: 4, start_lsn: 9, history: vec![(1, 0)], resume_slot: 16383 },
+            Message::Image { epoch: 4, bytes: vec![1; 300] },
+            Message::CopyEnds { epoch: 4 },
+            Message::Ack { epoch: 4, written: u64::MAX, durable: 2, applied: 1 },
+            Message::Heartbeat { epoch: 4, committed_lsn: 7 },
+            Message::Refused { reason: "another shard".to_owned() },
+            Message::AskLog {
+                shard: vec![7; 20],
+                history: vec![(1, 0), (3, 500)],
+                first_lsn: 1,
+                end_epoch: 3,
+                end_lsn: 900,
+                from: 600,
+            },
+            Message::LogBytes { at: 600, bytes: vec![0, 255, 3] },
+            Message::Leaves { epoch: 4 },
+            Message::OtherHistory { epoch: 4, same: 500 },
+        ]
+    }
+
+    #[test]
+    fn messages_have_the_bytes_of_the_samples() {
+        samples::check("log-stream", &samples::of_each(&one_of_each(), |message| message.encode().unwrap()));
+    }
+
+    #[test]
+    fn every_message_is_decoded_as_it_was_encoded_but_not_from_fewer_or_more_bytes() {
+        for message in one_of_each() {
+            let mut bytes = message.encode().unwrap();
+            assert_eq!(Message::decode(&bytes).unwrap(), message);
+            for length in 0..bytes.len() {
+                assert!(Message::decode(&bytes[..length]).is_err(), "{length} bytes of {message:?}");
+            }
+            bytes.push(0);
+            assert!(Message::decode(&bytes).is_err());
+        }
+    }
+
+    #[test]
+    fn a_decoded_chunk_borrows_the_logs_bytes() {
+        let message = Message::Chunk { epoch: 1, at: 1, committed_lsn: 1, bytes: vec![200; 100].into() };
+        let body = message.encode().unwrap();
+        let Message::Chunk { bytes: Cow::Borrowed(bytes), .. } = Message::decode(&body).unwrap() else {
+            panic!("they are borrowed");
+        };
+        assert_eq!(bytes.as_ptr_range().end, body.as_ptr_range().end);
+    }
+
+    #[test]
+    fn a_chunk_is_hardly_longer_than_the_logs_bytes_in_it() {
+        let message = Message::Chunk { epoch: 1, at: 1, committed_lsn: 1, bytes: vec![200; 10_000].into() };
+        assert!(message.encode().unwrap().len() < 10_040);
+    }
+}

@@ -1,0 +1,394 @@
+//! FORMAT: the registry, its changes and its deltas, as the metadata group's log, snapshots and connections
+//! hold them. MessagePack; variants are written by name and fields by position: new ones go to the end. What
+//! older members cannot read is written only once the cluster uses rules that have it ([`Registry::rules`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use holdfast_cluster::RegistryDelta;
+use holdfast_cluster::in_sync::WriteAck;
+use holdfast_cluster::registry::change::{Change, Expected, NodeAddress, NodeRecord};
+use holdfast_cluster::registry::durations::{ClusterDurations, Durations};
+use holdfast_cluster::registry::shard_config::{Pending, ShardRegister};
+use holdfast_cluster::registry::slot_table::SlotTable;
+use holdfast_cluster::registry::stored_users::{StoredUsers, UserRules, UsersChange};
+use holdfast_cluster::registry::{NEWEST_RULES, Registry};
+use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotRange, Zone};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::pack::{Pack, pack_as};
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Expected")]
+struct ExpectedDef {
+    #[serde(with = "super::pack")]
+    epoch: Epoch,
+    #[serde(with = "super::pack")]
+    master: NodeId,
+    #[serde(with = "super::pack")]
+    pending: Option<Epoch>,
+    generation: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "WriteAck")]
+enum WriteAckDef {
+    Local,
+    InSync,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Change")]
+enum ChangeDef {
+    Found {
+        #[serde(with = "super::pack")]
+        cluster: ClusterId,
+        #[serde(with = "super::pack")]
+        node: NodeRecord,
+    },
+    AddNode {
+        #[serde(with = "super::pack")]
+        node: NodeRecord,
+        #[serde(with = "super::pack")]
+        epoch: Epoch,
+        #[serde(with = "super::pack")]
+        claims: Vec<SlotRange>,
+    },
+    ForgetNode {
+        #[serde(with = "super::pack")]
+        node: NodeId,
+        #[serde(with = "super::pack")]
+        by: NodeId,
+    },
+    ResetNode {
+        #[serde(with = "super::pack")]
+        node: NodeId,
+    },
+    UpdateNode {
+        #[serde(with = "super::pack")]
+        node: NodeId,
+        #[serde(with = "super::pack")]
+        address: NodeAddress,
+        #[serde(with = "super::pack")]
+        zone: Zone,
+        #[serde(with = "super::pack")]
+        incarnation: Incarnation,
+        no_failover: bool,
+        #[serde(with = "super::pack")]
+        follows: Vec<Incarnation>,
+    },
+    AssignSlots {
+        #[serde(with = "super::pack")]
+        node: NodeId,
+        #[serde(with = "super::pack")]
+        slots: Vec<SlotRange>,
+    },
+    UnassignSlots {
+        #[serde(with = "super::pack")]
+        slots: Vec<SlotRange>,
+    },
+    FlushSlots {
+        #[serde(with = "super::pack")]
+        node: NodeId,
+    },
+    Replicate {
+        #[serde(with = "super::pack")]
+        node: NodeId,
+        #[serde(with = "super::pack")]
+        master: NodeId,
+        node_is_empty: bool,
+    },
+    BeginElection {
+        #[serde(with = "super::pack")]
+        shard: ShardId,
+        #[serde(with = "super::pack")]
+        expected: Expected,
+        #[serde(with = "super::pack")]
+        candidate: Option<NodeId>,
+    },
+    Promote {
+        #[serde(with = "super::pack")]
+        shard: ShardId,
+        #[serde(with = "super::pack")]
+        expected: Expected,
+        #[serde(with = "super::pack")]
+        master: NodeId,
+    },
+    BeginHandover {
+        #[serde(with = "super::pack")]
+        shard: ShardId,
+        #[serde(with = "super::pack")]
+        expected: Expected,
+        #[serde(with = "super::pack")]
+        to: NodeId,
+    },
+    AbortHandover {
+        #[serde(with = "super::pack")]
+        shard: ShardId,
+        #[serde(with = "super::pack")]
+        expected: Expected,
+    },
+    SetInSync {
+        #[serde(with = "super::pack")]
+        shard: ShardId,
+        #[serde(with = "super::pack")]
+        expected: Expected,
+        #[serde(with = "super::pack")]
+        from: BTreeSet<NodeId>,
+        #[serde(with = "super::pack")]
+        to: BTreeSet<NodeId>,
+    },
+    SetVoters {
+        #[serde(with = "super::pack")]
+        from: BTreeSet<NodeId>,
+        #[serde(with = "super::pack")]
+        to: BTreeSet<NodeId>,
+    },
+    SetConfigEpoch {
+        #[serde(with = "super::pack")]
+        node: NodeId,
+        #[serde(with = "super::pack")]
+        epoch: Epoch,
+    },
+    BumpEpoch {
+        #[serde(with = "super::pack")]
+        node: NodeId,
+    },
+    ConfirmVoters {
+        voters_version: u64,
+    },
+    RetireFormerVoters {
+        voters_version: u64,
+    },
+    SetStandbys {
+        #[serde(with = "super::pack")]
+        from: Option<BTreeSet<NodeId>>,
+        #[serde(with = "super::pack")]
+        to: Option<BTreeSet<NodeId>>,
+    },
+    SetUncleanFailover {
+        #[serde(with = "super::pack")]
+        shard: ShardId,
+        #[serde(with = "super::pack")]
+        expected: Expected,
+        allowed: bool,
+    },
+    PromoteUnclean {
+        #[serde(with = "super::pack")]
+        shard: ShardId,
+        #[serde(with = "super::pack")]
+        expected: Expected,
+        #[serde(with = "super::pack")]
+        master: NodeId,
+    },
+    SetWriteAck {
+        #[serde(with = "super::pack")]
+        shard: ShardId,
+        #[serde(with = "super::pack")]
+        expected: Expected,
+        #[serde(with = "super::pack")]
+        write_ack: WriteAck,
+    },
+    AcceptLoss {
+        #[serde(with = "super::pack")]
+        shard: ShardId,
+        #[serde(with = "super::pack")]
+        expected: Expected,
+        #[serde(with = "super::pack")]
+        node: NodeId,
+    },
+    /// It is proposed only when every member knows the rules.
+    BeginRules {
+        #[serde(deserialize_with = "known_rules")]
+        rules: u32,
+    },
+    ReportDurations {
+        #[serde(with = "super::pack")]
+        node: NodeId,
+        #[serde(with = "super::pack")]
+        durations: Durations,
+    },
+    MoveSlots {
+        #[serde(with = "super::pack")]
+        slots: Vec<SlotRange>,
+        #[serde(with = "super::pack")]
+        from: ShardId,
+        #[serde(with = "super::pack")]
+        source: Expected,
+        #[serde(with = "super::pack")]
+        to: ShardId,
+        #[serde(with = "super::pack")]
+        target: Expected,
+    },
+    LeaveCluster {
+        #[serde(with = "super::pack")]
+        node: NodeId,
+        #[serde(with = "super::pack")]
+        shard: ShardId,
+        #[serde(with = "super::pack")]
+        expected: Expected,
+    },
+    SetUsers(#[serde(with = "super::pack")] UsersChange),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "UsersChange")]
+struct UsersChangeDef {
+    based_on: u64,
+    users: BTreeMap<String, Option<String>>,
+}
+
+impl Pack for StoredUsers {
+    fn pack<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        (self.version, &*self.rules).serialize(to)
+    }
+
+    fn unpack<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        <(u64, UserRules)>::deserialize(from).map(|(version, rules)| Self { version, rules: Arc::new(rules) })
+    }
+}
+
+/// Refuses changes and registries of newer rules than this build knows. It would apply them differently from
+/// the other members.
+fn known_rules<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
+    let rules = u32::deserialize(from)?;
+    if rules <= NEWEST_RULES {
+        return Ok(rules);
+    }
+    Err(D::Error::custom(format!(
+        "the cluster uses metadata rules {rules}, this version knows up to {NEWEST_RULES}: start the newer version"
+    )))
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Durations")]
+struct DurationsDef {
+    node_timeout_ms: u64,
+    lease_ms: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "ClusterDurations")]
+struct ClusterDurationsDef {
+    #[serde(with = "super::pack")]
+    reported: BTreeMap<NodeId, Durations>,
+    #[serde(with = "super::pack")]
+    in_force: Option<Durations>,
+    former_lease_ms: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Pending")]
+enum PendingDef {
+    Election {
+        #[serde(with = "super::pack")]
+        epoch: Epoch,
+        #[serde(with = "super::pack")]
+        candidate: Option<NodeId>,
+        accepts_loss: bool,
+    },
+    Handover {
+        #[serde(with = "super::pack")]
+        epoch: Epoch,
+        #[serde(with = "super::pack")]
+        to: NodeId,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "ShardRegister")]
+struct ShardRegisterDef {
+    #[serde(with = "super::pack")]
+    epoch: Epoch,
+    #[serde(with = "super::pack")]
+    master: NodeId,
+    #[serde(with = "super::pack")]
+    replicas: BTreeSet<NodeId>,
+    #[serde(with = "super::pack")]
+    in_sync: BTreeSet<NodeId>,
+    #[serde(with = "super::pack")]
+    incarnations: BTreeMap<NodeId, Incarnation>,
+    #[serde(with = "super::pack")]
+    pending: Option<Pending>,
+    #[serde(with = "super::pack")]
+    write_ack: WriteAck,
+    unclean_failover: bool,
+    #[serde(with = "super::pack")]
+    unclean_epoch: Epoch,
+    generation: u64,
+    #[serde(with = "super::pack", default)]
+    moved: Vec<SlotRange>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Registry")]
+struct RegistryDef {
+    #[serde(with = "super::pack")]
+    cluster: ClusterId,
+    version: u64,
+    #[serde(with = "super::pack")]
+    nodes: BTreeMap<NodeId, NodeRecord>,
+    #[serde(with = "super::pack")]
+    shards: BTreeMap<ShardId, ShardRegister>,
+    #[serde(with = "super::pack")]
+    slots: SlotTable,
+    #[serde(with = "super::pack")]
+    voters: BTreeSet<NodeId>,
+    #[serde(with = "super::pack")]
+    current_epoch: Epoch,
+    #[serde(with = "super::pack")]
+    forgotten: Vec<NodeId>,
+    #[serde(with = "super::pack")]
+    former_voters: BTreeSet<NodeId>,
+    voters_confirmed: bool,
+    voters_version: u64,
+    #[serde(deserialize_with = "known_rules")]
+    rules: u32,
+    #[serde(with = "super::pack")]
+    durations: ClusterDurations,
+    #[serde(with = "super::pack")]
+    standbys: Option<BTreeSet<NodeId>>,
+    #[serde(with = "super::pack")]
+    users: StoredUsers,
+}
+
+pack_as! {
+    Expected => ExpectedDef,
+    WriteAck => WriteAckDef,
+    Change => ChangeDef,
+    UsersChange => UsersChangeDef,
+    Pending => PendingDef,
+    Durations => DurationsDef,
+    ClusterDurations => ClusterDurationsDef,
+    ShardRegister => ShardRegisterDef,
+    Registry => RegistryDef,
+}
+
+impl Pack for SlotTable {
+    fn pack<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.ranges().to_vec().pack(to)
+    }
+
+    fn unpack<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Vec::unpack(from).map(Self::from_ranges)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "RegistryDelta")]
+struct RegistryDeltaDef {
+    since: u64,
+    #[serde(with = "super::pack")]
+    changed: Registry,
+    #[serde(with = "super::pack")]
+    removed_nodes: BTreeSet<NodeId>,
+    #[serde(with = "super::pack")]
+    removed_shards: BTreeSet<ShardId>,
+    #[serde(with = "super::pack")]
+    freed_slots: Vec<SlotRange>,
+}
+
+pack_as! {
+    RegistryDelta => RegistryDeltaDef,
+}

@@ -1,0 +1,209 @@
+//! FORMAT: messages between nodes while slots move from a source master to a target master, as MessagePack
+//! arrays in the bus's frames.
+//!
+//! ```text
+//! source → target     Offer, Image…, Records… with a Mark now and then; Near, then Last when the slots are closed
+//!                     Records again if the slots were reopened
+//! target → source     Accepted, Taken for each mark, Ready for each Last; or Refused, which ends the move
+//!                     Waiting now and then while it takes images and records
+//! either one          Cancelled, which ends the move, too
+//!
+//! any node → source   Ask: move these slots to that node
+//! source → any node   Moved, Refused or Cancelled; Waiting now and then until then
+//!
+//! any node → source   Order: move this slot to that node, perhaps later; after the answer, the next Order
+//! source → any node   as for Ask, or Ordered
+//! ```
+//!
+//! Variants are written by name and fields by position: new ones go to the end.
+
+use std::borrow::Cow;
+
+use holdfast_cluster::registry::change::Expected;
+use holdfast_ids::{NodeId, ShardId, SlotRange};
+use serde::{Deserialize, Serialize};
+
+use super::body::{self, BodyError};
+
+/// A record of the source's log.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Record<'a> {
+    /// Its slot.
+    pub slot: u16,
+    /// Its number within the slot.
+    pub sequence: u64,
+    /// Its mutations, as the log holds them.
+    #[serde(borrow, with = "serde_bytes")]
+    pub body: Cow<'a, [u8]>,
+}
+
+/// One message.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Message<'a> {
+    /// The source's first message.
+    Offer {
+        /// The move's name, by which nodes show it.
+        #[serde(with = "serde_bytes")]
+        name: Vec<u8>,
+        /// The shard that the target leads.
+        #[serde(with = "super::pack")]
+        to: ShardId,
+        /// The slots that are to move.
+        #[serde(with = "super::pack")]
+        slots: Vec<SlotRange>,
+        /// Bytes of memory that their keys take at the source.
+        bytes: u64,
+    },
+    /// The target is ready to receive the slots.
+    Accepted,
+    /// One chunk of one slot's image, as image files hold it.
+    Image {
+        /// The chunk's bytes.
+        #[serde(borrow, with = "serde_bytes")]
+        chunk: Cow<'a, [u8]>,
+    },
+    /// What changed since the images, in the order of the source's log.
+    Records {
+        /// Only records of the slots that move.
+        #[serde(borrow)]
+        records: Vec<Record<'a>>,
+    },
+    /// Asks the target to answer when everything sent so far is committed there.
+    Mark {
+        /// Number of the mark.
+        number: u64,
+    },
+    /// As Mark, but everything sent so far has to be on the target's disk too. That is all that the slots
+    /// held a moment ago.
+    Near {
+        /// Number of the mark.
+        number: u64,
+        /// For each slot, a number above all fencing tokens given out for it so far.
+        tokens: Vec<(u16, i64)>,
+    },
+    /// Everything up to this mark is committed at the target.
+    Taken {
+        /// Number of the mark.
+        number: u64,
+    },
+    /// The source has closed the slots, and has sent everything in them.
+    Last {
+        /// Counts how often the source has closed the slots.
+        number: u64,
+        /// For each slot, a number above all fencing tokens given out for it.
+        tokens: Vec<(u16, i64)>,
+    },
+    /// The target has everything in the slots, committed. From now on commands for them wait there.
+    Ready {
+        /// Number of the [`Message::Last`] that this answers.
+        number: u64,
+        /// The register of the target's shard at that moment.
+        #[serde(with = "super::pack")]
+        target: Expected,
+    },
+    /// The move failed.
+    Refused {
+        /// Why, for people.
+        reason: String,
+    },
+    /// Asks the receiver to move some of its slots.
+    Ask {
+        /// The move's name, by which nodes show it.
+        #[serde(with = "serde_bytes")]
+        name: Vec<u8>,
+        /// The slots that are to move.
+        #[serde(with = "super::pack")]
+        slots: Vec<SlotRange>,
+        /// The target: the master that is to get them.
+        #[serde(with = "super::pack")]
+        to: NodeId,
+    },
+    /// The move is still under way.
+    Waiting,
+    /// The target has the slots.
+    Moved,
+    /// In place of Refused: a client cancelled the move at the sender.
+    Cancelled,
+    /// Asks the receiver to move one of its slots, now or together with others.
+    Order {
+        /// The slot.
+        slot: u16,
+        /// The target.
+        #[serde(with = "super::pack")]
+        to: NodeId,
+        /// As [`holdfast_cluster::slots::migration_queue::SlotRequest::position`].
+        position: u64,
+    },
+    /// The source has committed the order, and will move the slot.
+    Ordered,
+}
+
+impl<'a> Message<'a> {
+    /// Encodes the message.
+    ///
+    /// # Errors
+    /// Never in practice: the encoder writes into memory.
+    pub fn encode(&self) -> Result<Vec<u8>, BodyError> {
+        body::encode(self)
+    }
+
+    /// Decodes the one message that `bytes` hold.
+    ///
+    /// # Errors
+    /// When the bytes are cut short, hold an unknown message, or more than one.
+    pub fn decode(bytes: &'a [u8]) -> Result<Self, BodyError> {
+        body::decode_borrowed(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_ids::{Epoch, SlotId};
+    use holdfast_test_support::samples;
+
+    use super::*;
+
+    fn one_of_each() -> Vec<Message<'static>> {
+        let slots = vec![SlotRange { first: SlotId::new(3).unwrap(), last: SlotId::new(16383).unwrap() }];
+        let target = Expected { epoch: Epoch(3), master: NodeId([1; 20]), pending: None, generation: 5 };
+        vec![
+            Message::Offer { name: vec![9; 20], to: ShardId([7; 20]), slots: slots.clone(), bytes: 7 },
+            Message::Accepted,
+            Message::Image { chunk: vec![0, 255, 3].into() },
+            Message::Records {
+                records: vec![Record { slot: 3, sequence: u64::MAX, body: vec![1, 2].into() }],
+            },
+            Message::Mark { number: 4 },
+            Message::Near { number: 5, tokens: vec![(3, 7)] },
+            Message::Taken { number: 4 },
+            Message::Last { number: 1, tokens: vec![(3, i64::MAX), (4, 0)] },
+            Message::Ready { number: 1, target },
+            Message::Refused { reason: "no".to_owned() },
+            Message::Ask { name: vec![9; 20], slots, to: NodeId([2; 20]) },
+            Message::Waiting,
+            Message::Moved,
+            Message::Cancelled,
+            Message::Order { slot: 3, to: NodeId([2; 20]), position: 2 },
+            Message::Ordered,
+        ]
+    }
+
+    #[test]
+    fn messages_have_the_bytes_of_the_samples() {
+        let written = samples::of_each(&one_of_each(), |message| message.encode().unwrap());
+        samples::check("slot-transfer", &written);
+    }
+
+    #[test]
+    fn every_message_is_decoded_as_it_was_encoded_but_not_from_fewer_or_more_bytes() {
+        for message in one_of_each() {
+            let mut bytes = message.encode().unwrap();
+            assert_eq!(Message::decode(&bytes).unwrap(), message);
+            for length in 0..bytes.len() {
+                assert!(Message::decode(&bytes[..length]).is_err(), "{length} bytes of {message:?}");
+            }
+            bytes.push(0);
+            assert!(Message::decode(&bytes).is_err());
+        }
+    }
+}

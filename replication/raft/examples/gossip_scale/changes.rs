@@ -1,0 +1,137 @@
+//! Measures what the metadata group and its feed send while nothing changes, and what a change of the
+//! registry, a failover and a new node cost: messages, and the time until every node has the result.
+
+use holdfast_cluster::gossip::random::Random;
+use holdfast_cluster::{Change, NodeRecord, Registry};
+use holdfast_ids::{NodeId, ShardId, Zone};
+
+use crate::cluster;
+use crate::group::{Group, Sent};
+use crate::world::World;
+
+/// After a start, all nodes have asked their feeders within this time, and wait for news.
+const SETTLING_MS: u64 = 50;
+
+/// What one event cost.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Cost {
+    /// What the group and its feed sent until every node had the result.
+    pub sent: Sent,
+    /// How long that took.
+    pub ms: u64,
+}
+
+/// What all nodes sent while nothing changed.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Idle {
+    /// For how long.
+    pub ms: u64,
+    /// Messages of gossip, with the masters' leases.
+    pub gossip_messages: u64,
+    /// Their bytes.
+    pub gossip_bytes: u64,
+    /// What the group and its feed sent.
+    pub group: Sent,
+}
+
+/// The results for one size of cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Figures {
+    /// Number of nodes.
+    pub nodes: usize,
+    /// Members of the metadata group.
+    pub in_group: usize,
+    /// Nothing changes.
+    pub idle: Idle,
+    /// A master gives its shard a new epoch.
+    pub change: Cost,
+    /// The process of a master has ended, and a replica takes over.
+    pub failover: Cost,
+    /// A node joins.
+    pub join: Cost,
+    /// The same change if every node were a member of the group.
+    pub change_without_feed: Cost,
+    /// The same joining node then.
+    pub join_without_feed: Cost,
+}
+
+/// Measures a cluster of `count` nodes.
+///
+/// # Panics
+/// When some node does not get a result.
+pub fn measure_changes(count: usize, timeout_ms: u64, seed: u64) -> Figures {
+    let records = cluster::records(count, &mut Random::new(seed));
+    let registry = cluster::serving_registry(&records, timeout_ms);
+    let in_group = registry.nodes.keys().filter(|node| registry.is_in_group(**node)).count();
+    let (change, join) = changes_alone(&records, &registry, timeout_ms, seed);
+    let all = Registry { standbys: None, ..registry.clone() };
+    let (change_without_feed, join_without_feed) = changes_alone(&records, &all, timeout_ms, seed);
+    let mut world = World::with_group(&records, &registry, timeout_ms, seed);
+    // Every node hears from the others, and the masters get their leases.
+    world.run(timeout_ms / 2);
+    let idle = idle(&mut world, timeout_ms / 2);
+    let failover = failover(&mut world, &records);
+    Figures { nodes: count, in_group, idle, change, failover, join, change_without_feed, join_without_feed }
+}
+
+/// A change and a joining node, without gossip: it would not matter, because no message is lost.
+fn changes_alone(records: &[NodeRecord], registry: &Registry, timeout_ms: u64, seed: u64) -> (Cost, Cost) {
+    let mut group = Group::start(records, registry, timeout_ms, seed);
+    let master = master_besides_leader(&group, records);
+    let change = Change::BumpEpoch { node: records[master].id };
+    let change = cost(
+        &mut group,
+        |group| group.propose(master, change),
+        |now| now.current_epoch > registry.current_epoch,
+    );
+    let mut node = records[0].clone();
+    (node.id, node.shard) = (NodeId([0xfe; 20]), ShardId([0xfe; 20]));
+    (node.zone, node.address.port, node.address.bus_port) = (Zone("new".into()), 7999, 17999);
+    let id = node.id;
+    let join = cost(&mut group, |group| group.join(master, node), |now| now.nodes.contains_key(&id));
+    (change, join)
+}
+
+/// Has something begin, and waits until every node's registry shows that it is done.
+fn cost(group: &mut Group, begin: impl FnOnce(&mut Group), is_done: impl Fn(&Registry) -> bool) -> Cost {
+    for _ in 0..SETTLING_MS {
+        group.pass_millisecond();
+    }
+    group.take_sent();
+    begin(group);
+    let ms = group.run_until("the result", |group| group.all_know(|state| is_done(&state.registry)));
+    Cost { sent: group.take_sent(), ms }
+}
+
+/// The number of a master that does not lead the metadata group. It is not the last one, whose epoch is the
+/// newest already.
+fn master_besides_leader(group: &Group, records: &[NodeRecord]) -> usize {
+    let leader = group.leader();
+    let mut masters = 0..records.len() / 2;
+    masters.find(|at| records[*at].id != leader).expect("there is more than one master")
+}
+
+fn idle(world: &mut World, ms: u64) -> Idle {
+    world.group().take_sent();
+    world.count_from_now();
+    world.run(ms);
+    let gossip = world.counted();
+    let group = world.group().take_sent();
+    Idle { ms, gossip_messages: gossip.total(), gossip_bytes: gossip.bytes, group }
+}
+
+fn failover(world: &mut World, records: &[NodeRecord]) -> Cost {
+    let master = master_besides_leader(world.group(), records);
+    let NodeRecord { id, shard, .. } = records[master];
+    world.group().take_sent();
+    let began_ms = world.now_ms;
+    world.end_process(master);
+    let is_replaced =
+        |world: &World| world.group().all_know(|state| state.registry.shards[&shard].master != id);
+    let patience_ms = 10 * world.timeout_ms;
+    while !is_replaced(world) {
+        world.run(1);
+        assert!(world.now_ms - began_ms < patience_ms, "no replica takes over");
+    }
+    Cost { sent: world.group().take_sent(), ms: world.now_ms - began_ms }
+}

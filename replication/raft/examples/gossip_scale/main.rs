@@ -1,0 +1,125 @@
+//! Measures gossip, failure detection and changes of the registry with up to a thousand nodes, in virtual
+//! time: the real cluster core and the real metadata group of every node, and the real bytes of every
+//! message. `cargo run --release -p holdfast-raft --features simulation --example gossip-scale --
+//! --out docs/gossip-scale.md`
+
+/// Makes the nodes of a cluster and its registry.
+mod cluster;
+/// Clock and random numbers of the nodes' metadata groups.
+mod system;
+/// One node's part in the metadata group.
+mod member;
+/// The metadata group and its feed, on simulated machines.
+mod group;
+/// Runs many cluster cores in one process.
+mod world;
+/// Measures gossip in one size of cluster.
+mod measure;
+/// Measures what changes of the registry cost in one size of cluster.
+mod changes;
+/// Writes the tables.
+mod report;
+#[cfg(test)]
+mod tests;
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Instant;
+
+use clap::{Parser, ValueEnum};
+
+use crate::changes::measure_changes;
+use crate::measure::{Plan, measure};
+
+/// Measures holdfast's gossip, failure detection and changes of the registry at several sizes of cluster.
+#[derive(Parser)]
+struct Options {
+    /// Numbers of nodes, one column each.
+    #[arg(long, value_delimiter = ',', default_value = "6,30,100,300,1000")]
+    nodes: Vec<usize>,
+    /// cluster-node-timeout in milliseconds, one table each.
+    #[arg(long, value_delimiter = ',', default_value = "5000")]
+    timeout: Vec<u64>,
+    /// Seed of the random numbers.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Nodes killed one after another, at most a sixth of all.
+    #[arg(long, default_value_t = 5)]
+    kills: usize,
+    /// Measures only this part. With --out, the other part of the file stays.
+    #[arg(long)]
+    only: Option<Part>,
+    /// Writes the tables to this file too.
+    #[arg(long)]
+    out: Option<PathBuf>,
+}
+
+/// A part of the page.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    Gossip,
+    Changes,
+}
+
+fn main() -> ExitCode {
+    let options = Options::parse();
+    let before = match options.out.as_ref().map(std::fs::read_to_string) {
+        Some(Ok(text)) => text,
+        // The part of the page that is not measured now would be lost.
+        Some(Err(error)) if error.kind() != ErrorKind::NotFound => {
+            eprintln!("gossip-scale: cannot read the page that is to be changed: {error}");
+            return ExitCode::FAILURE;
+        }
+        _ => String::new(),
+    };
+    let (gossip_before, changes_before) = report::parts(&before);
+    let gossip = match options.only {
+        Some(Part::Changes) => gossip_before.to_owned(),
+        Some(Part::Gossip) | None => measured_gossip(&options),
+    };
+    let changes = match options.only {
+        Some(Part::Gossip) => changes_before.to_owned(),
+        Some(Part::Changes) | None => measured_changes(&options),
+    };
+    let text = gossip + &changes;
+    print!("{text}");
+    match options.out.map(|path| (std::fs::write(&path, &text), path)) {
+        Some((Err(error), path)) => {
+            eprintln!("gossip-scale: cannot write {}: {error}", path.display());
+            ExitCode::FAILURE
+        }
+        _ => ExitCode::SUCCESS,
+    }
+}
+
+fn measured_gossip(options: &Options) -> String {
+    let mut tables = Vec::new();
+    for &timeout_ms in &options.timeout {
+        let plan = Plan { timeout_ms, seed: options.seed, kills: options.kills };
+        let one = |&count: &usize| {
+            let began = Instant::now();
+            let figures = measure(count, plan);
+            eprintln!(
+                "{count} nodes, node timeout {timeout_ms} ms: {:.1?}, {:?}",
+                began.elapsed(),
+                figures.brief()
+            );
+            figures
+        };
+        tables.push((timeout_ms, options.nodes.iter().map(one).collect::<Vec<_>>()));
+    }
+    report::gossip(&options.nodes, options.seed, &tables)
+}
+
+fn measured_changes(options: &Options) -> String {
+    let timeout_ms = options.timeout.first().copied().unwrap_or(5000);
+    let one = |&count: &usize| {
+        let began = Instant::now();
+        let figures = measure_changes(count, timeout_ms, options.seed);
+        eprintln!("{count} nodes, changes: {:.1?}, {figures:?}", began.elapsed());
+        figures
+    };
+    let figures: Vec<_> = options.nodes.iter().map(one).collect();
+    report::changes(&options.nodes, timeout_ms, options.seed, &figures)
+}

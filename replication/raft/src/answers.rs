@@ -1,0 +1,122 @@
+//! Answers requests of other members.
+
+use std::sync::Arc;
+
+use holdfast_cluster::registry::NEWEST_RULES;
+use holdfast_net::links::connect::BusConnection;
+use holdfast_net::platform;
+use holdfast_net::wire::body;
+use holdfast_net::wire::frame::FrameError;
+use openraft::raft::AppendEntriesResponse;
+
+use super::run::{Run, WriteOutcome};
+use super::{forgotten, proposals};
+use crate::messages::sync::Having;
+use crate::messages::{Answer, Question, Request};
+
+/// Answers one request after the other until the connection ends. `run` returns this node's present run of
+/// Raft, if it is in a group.
+pub async fn serve(run: impl Fn() -> Option<Arc<Run>>, connection: BusConnection) {
+    let BusConnection { peer, start, mut reader, mut writer, .. } = connection;
+    let talk = async {
+        while let Some(question) = reader.next().await? {
+            let run = run();
+            if run.as_ref().is_some_and(|run| !run.identity.starts.is_present(peer, start)) {
+                tracing::warn!(%peer, "another start has taken this node's place; its connection is closed");
+                return Ok(());
+            }
+            let answer = match body::decode::<Request>(&question) {
+                Ok(request) => answer(run, request).await,
+                Err(error) => Answer::Failed(error.to_string()),
+            };
+            match body::encode(&answer) {
+                Ok(answer) => writer.send(&answer).await?,
+                Err(error) => {
+                    tracing::error!(%error, "an answer to a member of the metadata group cannot be written");
+                    return Ok(());
+                }
+            }
+        }
+        Ok::<(), FrameError>(())
+    };
+    if let Err(error) = talk.await {
+        tracing::debug!(%error, %peer, "a connection of the metadata group broke");
+    }
+}
+
+async fn answer(run: Option<Arc<Run>>, request: Request) -> Answer {
+    match run {
+        Some(run) if run.cluster == request.cluster => answer_in(&run, request.question).await,
+        _ => Answer::OtherCluster,
+    }
+}
+
+async fn answer_in(run: &Run, question: Question) -> Answer {
+    let failed = |error: String| Answer::Failed(error);
+    match question {
+        Question::Append(request) => {
+            let leader = request.vote.leader_id().voted_for();
+            run.note_committed(request.leader_commit);
+            let answer = run.raft.append_entries(request).await;
+            if answer.as_ref().is_ok_and(|answer| !matches!(answer, AppendEntriesResponse::HigherVote(_))) {
+                run.leader_watch.note_message(leader);
+            }
+            answer.map_or_else(|e| failed(e.to_string()), Answer::Append)
+        }
+        Question::Vote(request) => {
+            let term = request.vote.leader_id().get_term();
+            let answer = run.raft.vote(request).await;
+            if answer.as_ref().is_ok_and(|answer| answer.vote_granted) {
+                run.leader_watch.note_vote();
+            } else {
+                run.leader_watch.note_refusal(term);
+            }
+            answer.map_or_else(|e| failed(e.to_string()), Answer::Vote)
+        }
+        Question::Snapshot(request) => {
+            run.leader_watch.note_message(request.vote.leader_id().voted_for());
+            run.raft.install_snapshot(request).await.map_or_else(|e| failed(e.to_string()), Answer::Snapshot)
+        }
+        Question::MayStand => {
+            let lives = run.leader_watch.may_have_leader(&run.raft.metrics().borrow(), run.settings);
+            // While the disk is busy, a leader's entries or another candidate's vote may be on their way to
+            // it.
+            Answer::MayStand(!lives && !run.store.disk().is_busy() || run.has_hanging_disk())
+        }
+        Question::NewestRules => Answer::NewestRules(NEWEST_RULES),
+        Question::WasForgotten { node, version } => {
+            Answer::WasForgotten(forgotten::has_forgotten(&run.registry(), node, version))
+        }
+        Question::News(having) => news(run, &having).await,
+        Question::Propose(change) => match run.write(change.clone()).await {
+            WriteOutcome::Done(outcome, index) => Answer::Proposed { outcome, index },
+            WriteOutcome::NotLeader => proposals::pass_on(run, &change).await,
+            WriteOutcome::Unknown(why) => failed(why),
+        },
+    }
+}
+
+/// Waits until something is new for a node that has this, or for a while.
+async fn news(run: &Run, having: &Having) -> Answer {
+    let mut state = run.watch();
+    let until_ms = platform::now_ms() + run.settings.feed_pause_ms();
+    loop {
+        let registry = state.borrow_and_update().registry.clone();
+        // In a small cluster the leader sends the registry to all nodes through Raft. Only a node that it
+        // does not reach stays behind.
+        let is_behind = having.version > 0 && having.version < registry.version;
+        if registry.standbys.is_none() && !is_behind {
+            return Answer::NotFed;
+        }
+        // A node that is fed itself does not pass on who leads. Otherwise two such nodes could go on telling
+        // each other of a leader that has failed.
+        let leader = run.leader().filter(|_| !run.feed.is_fed() && run.has_leader());
+        if let Some(news) = run.feed.news_for(having, leader) {
+            return Answer::News(Box::new(news));
+        }
+        let wait_ms = until_ms.saturating_sub(platform::now_ms());
+        if !matches!(platform::within_ms(wait_ms, state.changed()).await, Some(Ok(()))) {
+            return Answer::News(Box::new(run.feed.no_news(leader)));
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! How long this node's disk takes for a sync. Raft does nothing else while it waits for one, so the group's
+//! time limits grow by multiples of this time. On a fast disk they stay as they are.
+
+use std::sync::Arc;
+
+use holdfast_net::platform;
+use parking_lot::Mutex;
+
+/// A longer sync counts as this long, so that a disk that hung once does not switch the limits off.
+const SYNC_MS_MAX: u64 = 5000;
+/// A sync says nothing about the disk after this time.
+const REMEMBERED_MS: u64 = 30_000;
+/// From this time for a sync on, the group avoids syncs and queues.
+const SLOW_MS: u64 = 100;
+
+#[derive(Default)]
+struct Times {
+    /// When the write began that is under way.
+    writing_since_ms: Option<u64>,
+    /// How long the last durable write of the group's log took.
+    last_took_ms: u64,
+    last_ended_ms: u64,
+    /// How long syncs of the shard's log take, if they are slow. The group's log is seldom written.
+    of_shard_ms: u64,
+}
+
+/// The times of this node's disk.
+#[derive(Clone, Default)]
+pub struct DiskTime(Arc<Mutex<Times>>);
+
+impl DiskTime {
+    /// Notes that a write of the group's log begins.
+    pub fn begin_write(&self) {
+        self.0.lock().writing_since_ms = Some(platform::now_ms());
+    }
+
+    /// Notes that the write has ended.
+    pub fn end_write(&self, was_synced: bool) {
+        let (mut times, now_ms) = (self.0.lock(), platform::now_ms());
+        if let Some(since_ms) = times.writing_since_ms.take().filter(|_| was_synced) {
+            (times.last_took_ms, times.last_ended_ms) = (now_ms.saturating_sub(since_ms), now_ms);
+        }
+    }
+
+    /// Notes how long syncs of the shard's log take, ms; 0 if they are not slow.
+    pub fn note_shard_syncs(&self, ms: u64) {
+        self.0.lock().of_shard_ms = ms;
+    }
+
+    /// How long the write that is under way has taken so far, ms. A long time means that the disk hangs or is
+    /// full.
+    pub fn busy_ms(&self) -> u64 {
+        self.0.lock().writing_since_ms.map_or(0, |since_ms| platform::now_ms().saturating_sub(since_ms))
+    }
+
+    /// How long a sync is expected to take, ms.
+    pub fn sync_ms(&self) -> u64 {
+        let times = self.0.lock();
+        let is_recent = platform::now_ms() < times.last_ended_ms + REMEMBERED_MS;
+        times.of_shard_ms.max(if is_recent { times.last_took_ms } else { 0 }).min(SYNC_MS_MAX)
+    }
+
+    /// Whether syncs are slow.
+    pub fn is_slow(&self) -> bool {
+        self.sync_ms() >= SLOW_MS
+    }
+
+    /// Whether a slow write is under way.
+    pub fn is_busy(&self) -> bool {
+        self.busy_ms() >= SLOW_MS
+    }
+}

@@ -1,0 +1,288 @@
+//! Decides when this node stands for election: only if a majority of voters has not heard from a leader
+//! lately either. So a node that was cut off for a while, or has a bad connection, does not unseat a leader
+//! that all others hear. (openraft 0.9 has no such pre-vote; its own elections are off.)
+//!
+//! A leader counts as gone when it has been silent for a while. It counts as gone at once when its host
+//! refuses connections: then its process has ended, and a shard whose master ended with it waits for the next
+//! leader.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use holdfast_net::platform;
+use openraft::Raft;
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+
+use super::disk_time::DiskTime;
+use super::network::{MemberClient, MemberClients};
+use super::raft_state::Metrics;
+use super::settings::Settings;
+use crate::messages::{Answer, Question, TypeConfig};
+
+/// Longest pause between two checks whether there is a leader.
+const LOOK_MS_MAX: u64 = 100;
+/// After the leader's process has ended, members stand for election one after the other, each this much later
+/// than the one before it, so that they do not take each other's votes.
+const TURN_MS: u64 = 150;
+/// Pause between two checks whether it is this node's turn.
+const TURN_LOOK_MS: u64 = 20;
+/// A leader's last messages may be read up to this much later than its process is known to have ended.
+const LATE_MESSAGES_MS: u64 = 500;
+/// Time that a candidate gets to win, since votes are synced to disks. It doubles after each failure, up to
+/// the longest.
+const CANDIDATE_MS: u64 = 300;
+const CANDIDATE_MS_MAX: u64 = 3000;
+/// A candidate gets the time of this many syncs more: of the voter's vote, of its own first entry, and one to
+/// spare.
+const CANDIDATE_SYNCS: u64 = 3;
+
+/// When this node last heard from a leader, and whether that leader's process has ended.
+#[derive(Clone, Default)]
+pub struct LeaderWatch {
+    last: Arc<Mutex<LastLeader>>,
+    /// Most voters do not answer this node.
+    is_cut_off: Arc<AtomicBool>,
+    disk: DiskTime,
+}
+
+#[derive(Default)]
+struct LastLeader {
+    heard_ms: u64,
+    id: Option<u64>,
+    has_ended: bool,
+    /// When `has_ended` was set.
+    ended_ms: u64,
+    /// This node has voted for another member, which gets time to win until then.
+    voted_until_ms: u64,
+    /// The highest term in which this node has refused its vote.
+    refused_term: u64,
+}
+
+impl LeaderWatch {
+    /// As after a start: a leader gets time to make itself heard.
+    pub fn now(disk: DiskTime) -> Self {
+        let leader_watch = Self { disk, ..Self::default() };
+        leader_watch.last.lock().heard_ms = platform::now_ms();
+        leader_watch
+    }
+
+    /// Notes a message from this leader.
+    pub fn note_message(&self, leader: Option<u64>) {
+        let (mut last, now_ms) = (self.last.lock(), platform::now_ms());
+        if last.has_ended && last.id == leader && now_ms < last.ended_ms + LATE_MESSAGES_MS {
+            return;
+        }
+        *last = LastLeader { heard_ms: now_ms, id: leader, ..LastLeader::default() };
+    }
+
+    /// Notes that the host of this member refuses connections.
+    pub fn note_ended(&self, member: u64) {
+        let mut last = self.last.lock();
+        if last.id == Some(member) && !last.has_ended {
+            (last.has_ended, last.ended_ms) = (true, platform::now_ms());
+        }
+    }
+
+    /// Notes whether most voters do not answer this node's gossip.
+    pub fn set_cut_off(&self, is_cut_off: bool) {
+        self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
+    }
+
+    /// Whether this node may lead.
+    pub fn may_lead(&self) -> bool {
+        !self.is_cut_off.load(Ordering::Relaxed)
+    }
+
+    /// Notes that this node has voted for a candidate.
+    pub fn note_vote(&self) {
+        self.last.lock().voted_until_ms =
+            platform::now_ms() + CANDIDATE_MS + CANDIDATE_SYNCS * self.disk.sync_ms();
+    }
+
+    /// Notes that this node stands for election: it gets the time that the disks need.
+    fn note_own_vote(&self) {
+        let mut last = self.last.lock();
+        last.voted_until_ms =
+            last.voted_until_ms.max(platform::now_ms() + CANDIDATE_SYNCS * self.disk.sync_ms());
+    }
+
+    /// Notes that this node has refused a candidate its vote.
+    pub fn note_refusal(&self, term: u64) {
+        let mut last = self.last.lock();
+        last.refused_term = last.refused_term.max(term);
+    }
+
+    /// By how many terms this node goes on from `term` when it stands. openraft refuses a candidate whose log
+    /// is too short without taking over its term. One term on, this node would only draw level with that
+    /// candidate, and lose to it if it has the higher id: again and again, while neither can win.
+    fn terms_to_advance(&self, term: u64) -> u64 {
+        if self.last.lock().refused_term > term { 2 } else { 1 }
+    }
+
+    /// The last leader, if its process has ended.
+    fn ended_leader(&self) -> Option<u64> {
+        let last = self.last.lock();
+        last.id.filter(|_| last.has_ended)
+    }
+
+    /// Whether the last leader has been silent for this time, and no other candidate has this node's vote.
+    fn is_vacant_since(&self, silent_ms: u64) -> bool {
+        let (last, now_ms) = (self.last.lock(), platform::now_ms());
+        now_ms >= last.voted_until_ms && now_ms.saturating_sub(last.heard_ms) >= silent_ms
+    }
+
+    /// Whether there may be a leader, as far as this node knows: it leads with a majority itself, or has
+    /// heard from a leader lately.
+    pub fn may_have_leader(&self, metrics: &Metrics, settings: Settings) -> bool {
+        let slow_ms = Settings::slow_silence_ms(&self.disk);
+        if metrics.current_leader == Some(metrics.id) {
+            return metrics.millis_since_quorum_ack.is_some_and(|ms| ms < settings.lease_ms() + slow_ms);
+        }
+        let last = self.last.lock();
+        !last.has_ended && platform::now_ms() < last.heard_ms + settings.patience_ms() + slow_ms
+    }
+}
+
+/// Makes this node stand for election when it should.
+pub async fn follow(
+    raft: Raft<TypeConfig>,
+    leader_watch: LeaderWatch,
+    clients: MemberClients,
+    settings: Settings,
+) {
+    let metrics = raft.metrics();
+    let mut candidate_ms = CANDIDATE_MS;
+    loop {
+        let now = metrics.borrow().clone();
+        if now.running_state.is_err() {
+            return;
+        }
+        let leads = now.current_leader == Some(now.id);
+        let may_lead = leader_watch.may_lead();
+        // Without heartbeats the others elect another leader.
+        raft.runtime_config().heartbeat(may_lead);
+        // Off while this node does not lead. Raft's own elections follow each other at once: on slow disks a
+        // candidate would stand again before it has the votes. There they are off for a leader, too. It would
+        // stand as soon as it has stored its successor's vote, that one would do the same, and so on for
+        // ever.
+        raft.runtime_config().elect(leads && may_lead && !leader_watch.disk.is_slow());
+        if leader_watch.may_have_leader(&now, settings) {
+            candidate_ms = CANDIDATE_MS;
+        }
+        let votes = now.membership_config.membership().voter_ids().any(|id| id == now.id);
+        if votes
+            && may_lead
+            && is_due(&leader_watch, &now, settings)
+            && majority_agrees(&now, &clients, || {
+                leader_watch.may_lead() && is_due(&leader_watch, &metrics.borrow(), settings)
+            })
+            .await
+        {
+            for _ in 0..leader_watch.terms_to_advance(now.current_term) {
+                if raft.trigger().elect().await.is_err() {
+                    return;
+                }
+            }
+            platform::sleep_ms(candidate_ms + fastrand::u64(..candidate_ms)).await;
+            // It asks for votes only when its own is on its disk.
+            let disk = &leader_watch.disk;
+            while disk.is_busy() {
+                platform::sleep_ms(TURN_LOOK_MS).await;
+            }
+            leader_watch.note_own_vote();
+            candidate_ms = (candidate_ms * 2).min(CANDIDATE_MS_MAX);
+        } else {
+            let look_ms = (settings.heartbeat_ms() / 2).min(LOOK_MS_MAX);
+            platform::sleep_ms(if leader_watch.ended_leader().is_some() { TURN_LOOK_MS } else { look_ms })
+                .await;
+        }
+    }
+}
+
+/// Whether the last leader has been silent for so long that it is this node's turn to stand for election.
+fn is_due(leader_watch: &LeaderWatch, metrics: &Metrics, settings: Settings) -> bool {
+    // Raft may be storing a leader's entries, or a vote.
+    if metrics.current_leader == Some(metrics.id) || leader_watch.disk.is_busy() {
+        return false;
+    }
+    let ended_leader = leader_watch.ended_leader();
+    let (silent_ms, turn_ms) = match ended_leader {
+        // Raft's members vote for no other leader before that.
+        Some(_) => (settings.raft_lease_ms(), TURN_MS),
+        None => (settings.patience_ms() + Settings::slow_silence_ms(&leader_watch.disk), settings.turn_ms()),
+    };
+    leader_watch.is_vacant_since(silent_ms + turn_ms * turn(metrics, ended_leader))
+}
+
+/// Number of voters that are to stand for election before this node.
+fn turn(metrics: &Metrics, ended_leader: Option<u64>) -> u64 {
+    let voters = metrics.membership_config.membership().voter_ids();
+    voters.filter(|id| Some(*id) != ended_leader && *id < metrics.id).count() as u64
+}
+
+/// Whether a majority of voters, with this node, has heard from no leader lately. Asks each voter until it
+/// agrees, for as long as this node is due to stand: a voter that cannot be reached delays nothing.
+async fn majority_agrees(metrics: &Metrics, clients: &MemberClients, is_due: impl Fn() -> bool) -> bool {
+    let settings = clients.settings;
+    let membership = metrics.membership_config.membership();
+    let configs = membership.get_joint_config();
+    let mut agreeing = BTreeSet::from([metrics.id]);
+    let within = Duration::from_millis(settings.lease_ms());
+    let mut asking = JoinSet::new();
+    for voter in membership.voter_ids().filter(|id| *id != metrics.id) {
+        let Some(member) = membership.get_node(&voter) else { continue };
+        let mut client: MemberClient = clients.client_for(member);
+        platform::spawn_in(&mut asking, async move {
+            loop {
+                match client.ask(Question::MayStand, within).await {
+                    Ok(Answer::MayStand(true)) => return voter,
+                    Ok(_) => platform::sleep_ms(TURN_LOOK_MS).await,
+                    Err(_) => platform::sleep_ms(LOOK_MS_MAX).await,
+                }
+            }
+        });
+    }
+    let is_majority = |agreeing: &BTreeSet<u64>| {
+        !configs.is_empty()
+            && configs.iter().all(|voters| voters.intersection(agreeing).count() * 2 > voters.len())
+    };
+    // What a voter has said gets old.
+    let until_ms = platform::now_ms() + settings.connect_ms() + settings.lease_ms();
+    while is_due() && platform::now_ms() < until_ms {
+        if is_majority(&agreeing) {
+            return true;
+        }
+        match platform::within_ms(TURN_LOOK_MS, asking.join_next()).await {
+            Some(Some(agrees)) => agreeing.extend(agrees.ok()),
+            Some(None) => break,
+            None => {}
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_candidate_overtakes_one_that_it_has_refused() {
+        let leader_watch = LeaderWatch::now(DiskTime::default());
+        leader_watch.note_refusal(8);
+        assert_eq!([7, 8].map(|term| leader_watch.terms_to_advance(term)), [2, 1]);
+    }
+
+    #[test]
+    fn late_messages_of_an_ended_leader_are_ignored_and_a_new_leader_counts_at_once() {
+        let leader_watch = LeaderWatch::now(DiskTime::default());
+        leader_watch.note_message(Some(1));
+        leader_watch.note_ended(1);
+        leader_watch.note_message(Some(1));
+        assert_eq!(leader_watch.ended_leader(), Some(1));
+        leader_watch.note_message(Some(2));
+        assert_eq!(leader_watch.ended_leader(), None);
+    }
+}

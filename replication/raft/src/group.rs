@@ -1,0 +1,265 @@
+//! This node's part in the metadata group: opens, founds and joins groups, and proposes changes.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_cluster::{Change, Header, NodeRecord, Outcome, ProposalError};
+use holdfast_ids::{BootId, ClusterId, NodeId};
+use holdfast_net::links::address_book::AddressBook;
+use holdfast_net::links::connect::BusConnection;
+use holdfast_net::wire::hello::Identity;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::error::GroupError;
+use super::log_store::{Group, LogStore};
+use super::publisher::GroupState;
+use super::raft_state::leader_of;
+use super::run::{Run, WriteOutcome};
+use super::settings::Settings;
+use super::{answers, forgotten, proposals};
+use crate::messages::{LoggedChange, RaftMember, raft_id};
+
+/// Time limit for the election in a group of one. It takes longer only if the disk hangs.
+const FOUNDING_TIME: Duration = Duration::from_secs(60);
+
+struct Shared {
+    book: AddressBook,
+    settings: Settings,
+    group_state: watch::Sender<GroupState>,
+    /// Locked while the node leaves one group for another.
+    store: tokio::sync::Mutex<LogStore>,
+    run: Mutex<Option<Arc<Run>>>,
+}
+
+/// This node's part in the metadata group.
+#[derive(Clone)]
+pub struct MetadataGroup(Arc<Shared>);
+
+impl MetadataGroup {
+    /// Opens the group's log in `directory` and continues as the member it was. With a fresh directory, call
+    /// [`Self::found_cluster`] or [`Self::join`] next. Must be called within the bus's runtime.
+    ///
+    /// # Errors
+    /// When the log is damaged or cannot be read. The error names the place.
+    pub async fn open(
+        directory: &Path,
+        boot: BootId,
+        identity: Identity,
+        book: AddressBook,
+        node_timeout_ms: u64,
+    ) -> Result<Self, GroupError> {
+        Self::open_with(directory, boot, identity, book, Settings::new(node_timeout_ms)).await
+    }
+
+    pub(super) async fn open_with(
+        directory: &Path,
+        boot: BootId,
+        identity: Identity,
+        book: AddressBook,
+        settings: Settings,
+    ) -> Result<Self, GroupError> {
+        let store = LogStore::open(directory, boot)?;
+        let group = current_group(&store);
+        let shared = Shared {
+            book,
+            settings,
+            group_state: watch::Sender::default(),
+            store: tokio::sync::Mutex::new(store.clone()),
+            run: Mutex::default(),
+        };
+        let this = Self(Arc::new(shared));
+        if let Some(group) = group {
+            let run = this.start(store, group.cluster, identity).await?;
+            if group.founder {
+                // The log may hold the registry only in entries of which this node does not know yet that
+                // they are committed.
+                let soon = Duration::from_millis(settings.lease_ms());
+                let mut group_state = this.watch();
+                run.wait(soon, |_| group_state.borrow_and_update().registry.is_founded()).await;
+            }
+        }
+        Ok(this)
+    }
+
+    async fn start(
+        &self,
+        store: LogStore,
+        cluster: ClusterId,
+        identity: Identity,
+    ) -> Result<Arc<Run>, GroupError> {
+        let Shared { book, settings, group_state, .. } = &*self.0;
+        let run = Run::start(store, cluster, identity, book.clone(), group_state.clone(), *settings).await?;
+        let run = Arc::new(run);
+        *self.0.run.lock() = Some(run.clone());
+        Ok(run)
+    }
+
+    pub(super) fn run(&self) -> Option<Arc<Run>> {
+        self.0.run.lock().clone()
+    }
+
+    /// Leaves the present group, if any, and begins an empty log for another one. Both are durable when this
+    /// returns.
+    async fn begin(
+        &self,
+        store: &mut LogStore,
+        group: Group,
+        seeds: &[NodeRecord],
+        identity: Identity,
+    ) -> Result<Arc<Run>, GroupError> {
+        self.stop().await;
+        store.begin_knowing(group, seeds).await?;
+        self.start(store.clone(), group.cluster, identity).await
+    }
+
+    /// The cluster whose group this is. `None` in a fresh directory, and when founding was interrupted: then
+    /// call [`Self::found_cluster`].
+    pub fn cluster(&self) -> Option<ClusterId> {
+        let run = self.run()?;
+        current_group(&run.store).map(|group| group.cluster)
+    }
+
+    /// Whether this node was stopped while it founded a cluster: then there is no cluster yet, but its
+    /// group's log has begun.
+    pub async fn is_half_founded(&self) -> bool {
+        let group = self.0.store.lock().await.group();
+        group.is_some_and(|group| group.founder) && self.cluster().is_none()
+    }
+
+    /// Leaves the present group, if any, begins a new one with this node as its only voter, and founds the
+    /// cluster. All of it is durable when this returns.
+    ///
+    /// # Errors
+    /// When it could not be written. This node is in no group then.
+    pub async fn found_cluster(
+        &self,
+        identity: Identity,
+        cluster: ClusterId,
+        node: NodeRecord,
+    ) -> Result<(), GroupError> {
+        let mut store = self.0.store.lock().await;
+        let me = raft_id(identity.node);
+        let member = RaftMember::new(identity.node);
+        let run = self.begin(&mut store, Group { cluster, founder: true }, &[], identity).await?;
+        run.raft
+            .initialize([(me, member)].into_iter().collect::<std::collections::BTreeMap<_, _>>())
+            .await
+            .map_err(GroupError::raft)?;
+        if !run.wait(FOUNDING_TIME, |metrics| leader_of(metrics).is_some()).await {
+            return Err(GroupError::raft("no leader in a group of one"));
+        }
+        match run.write(LoggedChange(Change::Found { cluster, node })).await {
+            WriteOutcome::Done(outcome, _) => outcome.into_result().map(drop).map_err(GroupError::Raft),
+            WriteOutcome::NotLeader => Err(GroupError::raft("the leader of a group of one is gone")),
+            WriteOutcome::Unknown(why) => Err(GroupError::Raft(why)),
+        }
+    }
+
+    /// Leaves the present group durably and joins that of `cluster`, without any data. The new group's leader
+    /// sends everything, or, in a large cluster, one of the `seeds`: members whose addresses are known.
+    ///
+    /// # Errors
+    /// When it could not be written.
+    pub async fn join(
+        &self,
+        identity: Identity,
+        cluster: ClusterId,
+        seeds: &[NodeRecord],
+    ) -> Result<(), GroupError> {
+        self.0.book.learn(seeds);
+        let mut store = self.0.store.lock().await;
+        self.begin(&mut store, Group { cluster, founder: false }, seeds, identity).await.map(drop)
+    }
+
+    /// Receives the group's decisions, now and later.
+    pub fn watch(&self) -> watch::Receiver<GroupState> {
+        self.0.group_state.subscribe()
+    }
+
+    /// Commits a change through the leader, whichever node that is. Waits for a leader for at most the node
+    /// timeout, and as long again for the commit; longer on a slow disk. When it returns, this node has
+    /// usually applied the change too.
+    ///
+    /// # Errors
+    /// When the change was refused, there is no leader, or the outcome is not known.
+    pub async fn propose(&self, change: Change) -> Result<Outcome, ProposalError> {
+        match self.run() {
+            Some(run) => proposals::propose(&run, change).await,
+            None => Err(ProposalError::NoLeader),
+        }
+    }
+
+    /// Whether this node leads or has heard from a leader lately. The leader that Raft itself reports is as
+    /// old as Raft's last vote.
+    pub fn has_leader(&self) -> bool {
+        self.run().is_some_and(|run| run.has_leader())
+    }
+
+    /// Whether the disk has not answered the group's Raft for a node timeout. A disk that has only become
+    /// slow does not count: to pass its vote on takes several more syncs.
+    pub fn has_hanging_disk(&self) -> bool {
+        self.run().is_some_and(|run| run.is_disk_late_by(run.settings.node_timeout_ms))
+    }
+
+    /// Notes how long syncs of the shard's log take, ms; 0 if they are not slow.
+    pub fn note_shard_syncs(&self, ms: u64) {
+        if let Some(run) = self.run() {
+            run.store.disk().note_shard_syncs(ms);
+        }
+    }
+
+    /// Notes which registry the sender of a gossip message has. A node that stays behind asks for what it
+    /// lacks.
+    pub fn on_gossip(&self, header: &Header) {
+        if let Some(run) = self.run().filter(|run| run.cluster == header.cluster) {
+            run.note_heard(header.sender);
+            run.feed.on_gossip(header.sender, header.registry_version);
+        }
+    }
+
+    /// Asks other members whether the cluster has forgotten this node without it noticing.
+    pub async fn was_forgotten(&self) -> bool {
+        let Some(run) = self.run() else { return false };
+        let registry = run.registry();
+        let is_member = registry.is_founded() && registry.nodes.contains_key(&run.identity.node);
+        is_member && forgotten::ask_members(&run, &registry).await
+    }
+
+    /// Notes that the host of `node` refuses connections, so its process has ended. If it led the group,
+    /// another member stands for election.
+    pub fn note_ended(&self, node: NodeId) {
+        if let Some(run) = self.run() {
+            run.leader_watch.note_ended(raft_id(node));
+        }
+    }
+
+    /// Notes whether most voters do not answer this node's gossip. Then it neither leads the group nor stands
+    /// for election: it may still reach the others, and nothing reaches it.
+    pub fn set_cut_off(&self, is_cut_off: bool) {
+        if let Some(run) = self.run() {
+            run.leader_watch.set_cut_off(is_cut_off);
+        }
+    }
+
+    /// Answers a member's requests on a connection of kind [`holdfast_net::wire::frame::FrameKind::Metadata`]
+    /// until it ends.
+    pub async fn serve(&self, connection: BusConnection) {
+        answers::serve(|| self.run(), connection).await;
+    }
+
+    /// Stops Raft. (openraft 0.9 cannot hand the leadership over, so the others elect a leader when their
+    /// lease has run out.)
+    pub async fn stop(&self) {
+        let run = self.0.run.lock().take();
+        if let Some(run) = run {
+            run.stop().await;
+        }
+    }
+}
+
+/// The group of which this node is a member: it joined the group, or founded it completely.
+fn current_group(store: &LogStore) -> Option<Group> {
+    store.group().filter(|group| !group.founder || store.is_founded())
+}

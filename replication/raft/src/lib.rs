@@ -1,0 +1,55 @@
+//! The metadata group, on openraft: it puts changes of the registry in one order and stores them. What a
+//! change means is decided by [`holdfast_cluster::Registry::apply`]. In a large cluster only some nodes are
+//! members of the group; they feed all others. Modules in layer order, lowest first.
+
+/// The runtime of openraft, on either of them.
+mod runtime;
+/// FORMAT: changes, registry and requests of the metadata group.
+pub mod messages;
+/// How long this node's disk takes for a sync.
+mod disk_time;
+/// FORMAT: the group's log, votes and snapshots, in a log of their own.
+pub mod log_store;
+/// Why a node has no part in the group, and why a change was not made.
+mod error;
+/// Raft's intervals and limits.
+pub mod settings;
+/// Which entries each member has.
+mod member_progress;
+/// Sends requests to other members.
+mod network;
+/// Publishes the group's decisions on this node.
+pub mod publisher;
+/// What Raft reports of its own state.
+mod raft_state;
+/// Decides when this node stands for election.
+mod elections;
+/// Keeps the registry current on nodes outside the group.
+pub mod registry_sync;
+/// For a stopped node: reads its log, and begins a new group from it.
+pub mod offline;
+/// The registry as Raft's state machine.
+mod state_machine;
+/// Makes Raft's membership follow the registry.
+mod membership;
+/// Decides when the cluster uses newer rules of the metadata.
+mod rules;
+/// Keeps the leader's queue of changes short.
+mod write_queue;
+/// One run of Raft, from its start to its stop.
+mod run;
+/// Brings changes to the leader.
+mod proposals;
+/// Asks whether the cluster has forgotten this node while it was away.
+mod forgotten;
+/// Answers requests of other members.
+mod answers;
+/// This node's part in the group: the interface of this module.
+mod group;
+
+pub use error::GroupError;
+pub use group::MetadataGroup;
+pub use publisher::GroupState;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,687 @@
+//! FORMAT: the metadata group's log: votes, entries and snapshots as records (kind Metadata, body MessagePack
+//! of [`Record`]) in a log of their own in `<dir>/metadata`. Votes, entries and snapshots are durable before
+//! anything depends on them. Nothing is ever overwritten: later records make earlier ones void, and recovery
+//! replays them all.
+//!
+//! | record | meaning |
+//! |---|---|
+//! | Begin | the log of another cluster's group begins: everything before is void |
+//! | Vote | the newest vote |
+//! | Entry | an entry; one at the same index is replaced |
+//! | Truncate | entries from this index on are void |
+//! | Purge | entries up to this one are in the snapshot |
+//! | Snapshot | the registry after the entry it names; the newest counts |
+//! | Committed | entries up to this one are committed (a hint: it may lag) |
+//! | Fed | what another node has told this one of the registry, while Raft did not bring it: the difference to the record before, or all of it |
+//! | State | all of the above as of now; snapshot, entries and what was fed follow in the same group of records. Everything before it may be released |
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::io;
+use std::ops::{Bound, RangeBounds};
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use holdfast_cluster::{NodeRecord, Registry, RegistryDelta};
+use holdfast_ids::{BootId, ClusterId, Epoch, Lsn, ShardId, SlotId, SlotSequence};
+use holdfast_net::platform;
+use holdfast_net::wire::body::{self, BodyError};
+use holdfast_storage::log::format::HeaderFault;
+use holdfast_storage::log::{
+    AppendError, FsyncPolicy, Log, LogConfig, MORE_FOLLOWS, OpenError, RecordHeader, RecordKind, RecordView,
+    encode_record, reader,
+};
+use openraft::storage::{LogFlushed, RaftLogStorage};
+use openraft::{
+    AnyError, EntryPayload, LogId, LogState, OptionalSend, RaftLogReader, SnapshotMeta, StorageError,
+    StorageIOError, StoredMembership, Vote,
+};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::disk_time::DiskTime;
+use crate::messages::{LoggedChange, PackedRegistry, RaftMember, TypeConfig};
+
+type Entry = openraft::Entry<TypeConfig>;
+
+/// Stands in the segments' headers in place of a shard, as the log's owner.
+const OWNER: ShardId = ShardId(*b"holdfast metadata...");
+const SEGMENT_BYTES: u64 = 1 << 20;
+/// Pause between two attempts to write on a full disk, ms.
+const NO_SPACE_PAUSE_MS: u64 = 200;
+/// After this many differences a fed registry is written as a whole again, and the log before it is released.
+const FED_STEPS_MAX: usize = 1000;
+/// At most this many entries are read at once.
+const ENTRIES_AT_ONCE: u64 = 64;
+
+/// The registry after an entry, as Raft sends it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StoredSnapshot {
+    /// The entry, and Raft's membership at that entry.
+    pub meta: SnapshotMeta<u64, RaftMember>,
+    /// The registry, encoded.
+    #[serde(with = "serde_bytes")]
+    pub registry: Vec<u8>,
+}
+
+impl StoredSnapshot {
+    /// The registry after the entry `last`, with Raft's membership at that entry.
+    ///
+    /// # Errors
+    /// Never in practice: the registry is encoded in memory.
+    pub fn new(
+        registry: &Registry,
+        last: Option<LogId<u64>>,
+        membership: StoredMembership<u64, RaftMember>,
+    ) -> Result<Self, BodyError> {
+        let snapshot_id = last.map(|last| last.to_string()).unwrap_or_default();
+        let meta = SnapshotMeta { last_log_id: last, last_membership: membership, snapshot_id };
+        Ok(Self { meta, registry: body::encode(&PackedRegistry(registry.clone()))? })
+    }
+}
+
+/// The group whose log this is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Group {
+    /// The group's cluster.
+    #[serde(with = "holdfast_net::wire::pack")]
+    pub cluster: ClusterId,
+    /// Whether this node founded the group; else it joined it.
+    pub founder: bool,
+}
+
+/// The registry that this node was fed.
+#[derive(Clone, Debug)]
+pub struct FedRegistry {
+    /// The registry. In a node that has joined a cluster and does not know it yet, it is not founded and has
+    /// only nodes that can be asked.
+    pub registry: Arc<Registry>,
+    /// The newest entry of the group's log that is in the registry.
+    pub entry: Option<LogId<u64>>,
+    /// How many differences it is made of.
+    steps: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Record {
+    Begin(Group),
+    Vote(Vote<u64>),
+    Entry(Entry),
+    Truncate(u64),
+    Purge(LogId<u64>),
+    Snapshot(StoredSnapshot),
+    Committed(Option<LogId<u64>>),
+    State {
+        group: Option<Group>,
+        vote: Option<Vote<u64>>,
+        purged: Option<LogId<u64>>,
+        committed: Option<LogId<u64>>,
+    },
+    Fed(Box<FedRecord>),
+}
+
+#[derive(Serialize, Deserialize)]
+struct FedRecord {
+    /// The newest entry of the group's log that is in the registry.
+    entry: Option<LogId<u64>>,
+    #[serde(with = "holdfast_net::wire::pack")]
+    delta: RegistryDelta,
+}
+
+impl FedRecord {
+    fn whole(registry: &Registry, entry: Option<LogId<u64>>) -> Box<Self> {
+        Box::new(Self { entry, delta: RegistryDelta::whole(registry) })
+    }
+}
+
+#[derive(Default)]
+struct State {
+    group: Option<Group>,
+    vote: Option<Vote<u64>>,
+    purged: Option<LogId<u64>>,
+    committed: Option<LogId<u64>>,
+    /// `committed` stays as it is until the entry with this index is committed. Not stored.
+    skips_until: u64,
+    snapshot: Option<StoredSnapshot>,
+    entries: BTreeMap<u64, Entry>,
+    /// `None` as soon as Raft has brought as much.
+    fed: Option<FedRegistry>,
+    /// Whether the founding of the registry is among the entries, or in the snapshot.
+    is_founded: bool,
+}
+
+impl State {
+    fn apply(&mut self, record: Record) {
+        match record {
+            Record::Begin(group) => *self = Self { group: Some(group), ..Self::default() },
+            Record::Vote(vote) => self.vote = Some(vote),
+            Record::Entry(entry) => {
+                self.is_founded |= matches!(
+                    &entry.payload,
+                    EntryPayload::Normal(LoggedChange(holdfast_cluster::Change::Found { .. }))
+                );
+                self.entries.insert(entry.log_id.index, entry);
+            }
+            Record::Truncate(from) => drop(self.entries.split_off(&from)),
+            Record::Purge(upto) => {
+                self.entries = self.entries.split_off(&(upto.index + 1));
+                self.purged = Some(upto);
+            }
+            Record::Snapshot(snapshot) => {
+                self.drop_fed(snapshot.meta.last_log_id);
+                self.snapshot = Some(snapshot);
+                self.is_founded = true;
+            }
+            Record::Committed(committed) => {
+                self.drop_fed(committed);
+                self.committed = committed;
+            }
+            Record::Fed(fed) => self.feed(*fed),
+            Record::State { group, vote, purged, committed } => {
+                *self = Self { group, vote, purged, committed, ..Self::default() };
+            }
+        }
+    }
+
+    fn feed(&mut self, FedRecord { entry, delta }: FedRecord) {
+        let (known, steps) = match self.fed.as_ref().filter(|_| delta.since > 0) {
+            Some(fed) => (fed.registry.clone(), fed.steps + 1),
+            None => (Arc::default(), 0),
+        };
+        if let Some(registry) = delta.apply_to(&known) {
+            self.fed = Some(FedRegistry { registry: Arc::new(registry), entry, steps });
+        }
+    }
+
+    /// Drops what was fed once Raft has brought everything up to this entry, unless something newer was fed.
+    fn drop_fed(&mut self, upto: Option<LogId<u64>>) {
+        if upto.is_some() && self.fed.as_ref().is_some_and(|fed| fed.entry <= upto) {
+            self.fed = None;
+        }
+    }
+
+    fn snapshot_covers(&self, entry: LogId<u64>) -> bool {
+        self.snapshot.as_ref().is_some_and(|snapshot| snapshot.meta.last_log_id >= Some(entry))
+    }
+
+    fn last_log_id(&self) -> Option<LogId<u64>> {
+        self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
+    }
+
+    /// Whether others vote, too, as far as this log says.
+    fn has_other_voters(&self) -> bool {
+        let in_entry = |entry: &Entry| match &entry.payload {
+            EntryPayload::Membership(membership) => Some(membership.voter_ids().count()),
+            _ => None,
+        };
+        let in_snapshot =
+            || Some(self.snapshot.as_ref()?.meta.last_membership.membership().voter_ids().count());
+        self.entries.values().rev().find_map(in_entry).or_else(in_snapshot).is_some_and(|voters| voters > 1)
+    }
+
+    /// A leader that starts again does not go on as leader, as openraft would have it: its directory may be
+    /// an older copy. It would then replace entries that are committed. The others elect it only if it has
+    /// them.
+    fn give_up_lead(&mut self) {
+        if self.has_other_voters()
+            && let Some(vote) = &mut self.vote
+        {
+            vote.committed = false;
+        }
+    }
+
+    /// The first missing entry between others. Raft checks only the last entry, so it would not notice a
+    /// hole.
+    fn first_hole(&self) -> Option<u64> {
+        let first = self.purged.map(|purged| purged.index + 1).or(self.entries.keys().next().copied())?;
+        (first..).zip(self.entries.keys()).find(|(next, index)| next != *index).map(|(next, _)| next)
+    }
+}
+
+/// What an operator can do, if the error itself does not say it. This log is not repaired, because the other
+/// nodes hold everything in it.
+fn advice(error: &OpenError) -> &'static str {
+    match error {
+        OpenError::Corrupt { .. } | OpenError::Header { source: HeaderFault::Damaged(_), .. } => {
+            ". Restore the directory, or move the node's whole directory away and add the node, empty, as a new replica"
+        }
+        _ => "",
+    }
+}
+
+/// Why the group's log could not be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum LogStoreError {
+    /// Its files are damaged or cannot be read.
+    #[error("the metadata group's log: {0}{advice}", advice = advice(.0))]
+    Open(#[from] OpenError),
+    /// An entry between others is missing.
+    #[error("{path}: the metadata group's log has no entry {missing}, but later ones; restore the directory, or \
+             move the node's whole directory away and add the node, empty, as a new replica", path = path.display())]
+    Hole {
+        /// The directory.
+        path: std::path::PathBuf,
+        /// The first entry that is missing.
+        missing: u64,
+    },
+    /// Entries were dropped that no snapshot contains.
+    #[error("{path}: the metadata group's log dropped entries that no snapshot has; restore the directory, or move the \
+             node's whole directory away and add the node, empty, as a new replica", path = path.display())]
+    NoSnapshot {
+        /// The directory.
+        path: std::path::PathBuf,
+    },
+}
+
+struct Inner {
+    log: Arc<Log>,
+    state: Mutex<State>,
+    /// Locked during a write, so that records become durable in the order in which they are written. Counts
+    /// how many groups' logs have begun since this log was opened.
+    writing: tokio::sync::Mutex<u64>,
+    /// Notified when a snapshot is durable or will never be.
+    snapshots: tokio::sync::Notify,
+    /// Set when a write failed, or when a snapshot that tasks wait for will never come.
+    failed: AtomicBool,
+    disk: DiskTime,
+    /// When the newest entry or snapshot that the log held at its opening was written, ms since 1970.
+    newest_entry_ms: u64,
+}
+
+/// The group's log, vote and snapshot.
+#[derive(Clone)]
+pub struct LogStore {
+    inner: Arc<Inner>,
+    /// The value of `writing` when this store's group began. Writes for a group that the node has left are
+    /// refused.
+    begun: u64,
+}
+
+impl LogStore {
+    /// Opens the log in `directory`. Begins a new one if the directory is empty.
+    ///
+    /// # Errors
+    /// When the log is damaged or cannot be read. The error names the place.
+    pub fn open(directory: &Path, boot: BootId) -> Result<Self, LogStoreError> {
+        holdfast_storage::platform::files::create_dir_all(directory)
+            .map_err(|source| OpenError::Io { path: directory.to_owned(), source })?;
+        let found = reader::open_segments(directory)?;
+        let first = found.segments.first().map_or(Lsn::ZERO, |segment| segment.header.first_lsn);
+        let config = LogConfig {
+            segment_size: SEGMENT_BYTES,
+            fsync: FsyncPolicy::No,
+            spare_segments: 1,
+            boot,
+            ..LogConfig::default()
+        };
+        let mut state = State::default();
+        let mut newest_entry_ms = 0;
+        let mut visit = |record: &RecordView<'_>| {
+            if record.header.kind == RecordKind::Metadata {
+                let written_ms = record.header.wall_clock_ms;
+                let record = body::decode(record.body)?;
+                if matches!(record, Record::Entry(_) | Record::Snapshot(_) | Record::Fed(_)) {
+                    newest_entry_ms = written_ms;
+                }
+                state.apply(record);
+            }
+            Ok(())
+        };
+        let (log, _) = Log::open(directory, OWNER, &config, Lsn::ZERO, first, &mut visit)?;
+        if let Some(missing) = state.first_hole() {
+            return Err(LogStoreError::Hole { path: directory.to_owned(), missing });
+        }
+        if state.purged.is_some_and(|purged| !state.snapshot_covers(purged)) {
+            return Err(LogStoreError::NoSnapshot { path: directory.to_owned() });
+        }
+        state.give_up_lead();
+        let inner = Inner {
+            log,
+            state: Mutex::new(state),
+            writing: tokio::sync::Mutex::default(),
+            snapshots: tokio::sync::Notify::new(),
+            failed: AtomicBool::new(false),
+            disk: DiskTime::default(),
+            newest_entry_ms,
+        };
+        Ok(Self { inner: Arc::new(inner), begun: 0 })
+    }
+
+    /// The group whose log this is; `None` in a fresh directory.
+    pub fn group(&self) -> Option<Group> {
+        self.inner.state.lock().group
+    }
+
+    /// Whether the registry's founding is in this log, committed or not.
+    pub fn is_founded(&self) -> bool {
+        self.inner.state.lock().is_founded
+    }
+
+    /// The newest snapshot.
+    pub fn snapshot(&self) -> Option<StoredSnapshot> {
+        self.inner.state.lock().snapshot.clone()
+    }
+
+    /// What this node was fed, if Raft has not brought as much.
+    pub fn fed(&self) -> Option<FedRegistry> {
+        self.inner.state.lock().fed.clone()
+    }
+
+    /// Begins the log of another group, durably. Everything before is void. Clones of this store made earlier
+    /// cannot write any more.
+    ///
+    /// # Errors
+    /// When it cannot be written.
+    pub async fn begin(&mut self, group: Group) -> io::Result<()> {
+        self.begin_knowing(group, &[]).await
+    }
+
+    /// The same. `seeds` are members of the cluster that can be asked for the registry. They are kept even if
+    /// the cluster is small: it may grow while this node is away, and then its leader does not send the
+    /// registry to every node.
+    ///
+    /// # Errors
+    /// When it cannot be written.
+    pub async fn begin_knowing(&mut self, group: Group, seeds: &[NodeRecord]) -> io::Result<()> {
+        let mut begun = self.inner.writing.lock().await;
+        let mut records = vec![Record::Begin(group)];
+        if !seeds.is_empty() {
+            let nodes = seeds.iter().map(|node| (node.id, node.clone())).collect();
+            records.push(Record::Fed(FedRecord::whole(&Registry { nodes, ..Registry::default() }, None)));
+        }
+        self.write_locked(records, true).await?;
+        *begun += 1;
+        self.begun = *begun;
+        Ok(())
+    }
+
+    /// The entries that are not dropped, committed or not, in their order.
+    pub fn entries(&self) -> Vec<Entry> {
+        self.inner.state.lock().entries.values().cloned().collect()
+    }
+
+    /// When the newest entry or snapshot that the log held at its opening was written, ms since 1970; 0 if
+    /// there was none.
+    pub fn newest_entry_ms(&self) -> u64 {
+        self.inner.newest_entry_ms
+    }
+
+    /// The newest vote.
+    pub fn vote(&self) -> Option<Vote<u64>> {
+        self.inner.state.lock().vote
+    }
+
+    /// Begins the log of another group with a snapshot and a vote, durably: all of it or nothing. Everything
+    /// before is void.
+    ///
+    /// # Errors
+    /// When it cannot be written.
+    pub async fn begin_with(
+        &mut self,
+        group: Group,
+        snapshot: StoredSnapshot,
+        vote: Vote<u64>,
+    ) -> io::Result<()> {
+        let mut begun = self.inner.writing.lock().await;
+        let upto =
+            snapshot.meta.last_log_id.ok_or_else(|| io::Error::other("the snapshot is of no entry"))?;
+        let records =
+            vec![Record::Begin(group), Record::Snapshot(snapshot), Record::Purge(upto), Record::Vote(vote)];
+        self.write_locked(records, true).await?;
+        *begun += 1;
+        self.begun = *begun;
+        Ok(())
+    }
+
+    /// Stores a snapshot durably. One that is older than the present snapshot is dropped.
+    ///
+    /// # Errors
+    /// When it cannot be written.
+    pub async fn save_snapshot(&self, snapshot: StoredSnapshot) -> io::Result<()> {
+        let _writing = self.wait_for_turn().await?;
+        let is_older = {
+            let state = self.inner.state.lock();
+            state.snapshot.as_ref().is_some_and(|newest| newest.meta.last_log_id > snapshot.meta.last_log_id)
+        };
+        if !is_older {
+            self.write_locked(vec![Record::Snapshot(snapshot)], true).await?;
+        }
+        self.inner.snapshots.notify_waiters();
+        Ok(())
+    }
+
+    /// Stores the registry that this node was fed, as the difference to the one before. It survives the end
+    /// of the process; a power cut may take back the newest differences.
+    ///
+    /// # Errors
+    /// When it cannot be written.
+    pub async fn save_fed(&self, registry: &Arc<Registry>, entry: Option<LogId<u64>>) -> io::Result<()> {
+        let writing = self.wait_for_turn().await?;
+        let (before, steps) = self.fed().map(|fed| (fed.registry, fed.steps)).unwrap_or_default();
+        let delta = RegistryDelta::between(&before, registry);
+        self.write_locked(vec![Record::Fed(Box::new(FedRecord { entry, delta }))], false).await?;
+        drop(writing);
+        if steps >= FED_STEPS_MAX { self.rewrite().await } else { Ok(()) }
+    }
+
+    /// Notes no commit before that of the entry with this index, so that no start goes by a registry of the
+    /// past.
+    pub fn skip_until(&self, index: u64) {
+        self.inner.state.lock().skips_until = index;
+    }
+
+    /// The times of this log's disk.
+    pub fn disk(&self) -> &DiskTime {
+        &self.inner.disk
+    }
+
+    /// Notes that no snapshot will come any more. Tasks that wait for one get an error.
+    pub fn fail(&self) {
+        self.inner.failed.store(true, Ordering::Release);
+        self.inner.snapshots.notify_waiters();
+    }
+
+    /// Waits until the newest snapshot contains this entry. Raft drops entries while the snapshot that
+    /// contains them may still be on its way to the disk.
+    async fn wait_for_snapshot(&self, upto: LogId<u64>) -> io::Result<()> {
+        loop {
+            let mut notified = pin!(self.inner.snapshots.notified());
+            notified.as_mut().enable();
+            if self.inner.state.lock().snapshot_covers(upto) {
+                return Ok(());
+            }
+            if self.inner.failed.load(Ordering::Acquire) {
+                return Err(io::Error::other("the snapshot that has these entries was not written"));
+            }
+            notified.await;
+        }
+    }
+
+    /// Waits until no other task writes. Fails if the node has left this store's group.
+    async fn wait_for_turn(&self) -> io::Result<tokio::sync::MutexGuard<'_, u64>> {
+        let begun = self.inner.writing.lock().await;
+        if *begun != self.begun {
+            return Err(io::Error::other("the node has left this group"));
+        }
+        Ok(begun)
+    }
+
+    /// Appends records, all or none. If `durable`, they are on the disk when this returns. Waits while the
+    /// disk is full: nothing is acknowledged then, and the other members go on without this node.
+    async fn write(&self, records: Vec<Record>, durable: bool) -> io::Result<()> {
+        let _writing = self.wait_for_turn().await?;
+        self.write_locked(records, durable).await
+    }
+
+    async fn write_locked(&self, records: Vec<Record>, durable: bool) -> io::Result<()> {
+        self.inner.disk.begin_write();
+        let result = self.append_records(records, durable).await;
+        self.inner.disk.end_write(durable);
+        result.inspect_err(|_| self.fail())
+    }
+
+    async fn append_records(&self, records: Vec<Record>, durable: bool) -> io::Result<()> {
+        let Some(last) = records.len().checked_sub(1) else { return Ok(()) };
+        let mut bytes = Vec::new();
+        for (index, record) in records.iter().enumerate() {
+            let encoded = body::encode(record).map_err(io::Error::other)?;
+            let header = RecordHeader {
+                kind: RecordKind::Metadata,
+                flags: if index < last { MORE_FOLLOWS } else { 0 },
+                slot: SlotId::default(),
+                epoch: Epoch::ZERO,
+                sequence: SlotSequence::ZERO,
+                wall_clock_ms: platform::wall_clock_ms(),
+            };
+            encode_record(&mut bytes, &header, &encoded);
+        }
+        if durable {
+            platform::wait_for_simulated_disk(&self.inner.log).await;
+        }
+        let end = self.inner.log.append(&mut bytes).map_err(io::Error::other)?;
+        loop {
+            let log = self.inner.log.clone();
+            let is_skipped = platform::sabotage::is_on(platform::sabotage::Switch::MetadataNotFlushed);
+            let done = move || {
+                log.write_up_to(end)
+                    .and_then(|()| if durable && !is_skipped { log.sync().map(drop) } else { Ok(()) })
+            };
+            match platform::spawn_blocking(done).await.map_err(io::Error::other)? {
+                Ok(()) => break,
+                Err(AppendError::NoSpace) => platform::sleep_ms(NO_SPACE_PAUSE_MS).await,
+                Err(error) => return Err(io::Error::other(error)),
+            }
+        }
+        let mut state = self.inner.state.lock();
+        records.into_iter().for_each(|record| state.apply(record));
+        Ok(())
+    }
+
+    /// Writes the whole present state again, so that everything before it can be released.
+    async fn rewrite(&self) -> io::Result<()> {
+        let _writing = self.wait_for_turn().await?;
+        let from = self.inner.log.end().lsn;
+        let records = {
+            let state = self.inner.state.lock();
+            let State { group, vote, purged, committed, ref snapshot, ref entries, ref fed, .. } = *state;
+            let whole = Record::State { group, vote, purged, committed };
+            let snapshot = snapshot.clone().map(Record::Snapshot);
+            let entries = entries.values().cloned().map(Record::Entry);
+            let fed = fed.as_ref().map(|fed| Record::Fed(FedRecord::whole(&fed.registry, fed.entry)));
+            std::iter::once(whole).chain(snapshot).chain(entries).chain(fed).collect()
+        };
+        self.write_locked(records, true).await?;
+        self.inner.log.release_below(from).map(drop)
+    }
+}
+
+fn read_error(error: impl std::error::Error + 'static) -> StorageError<u64> {
+    StorageIOError::read_logs(AnyError::new(&error)).into()
+}
+
+fn write_error(error: io::Error) -> StorageError<u64> {
+    StorageIOError::write_logs(AnyError::new(&error)).into()
+}
+
+impl RaftLogReader<TypeConfig> for LogStore {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> Result<Vec<Entry>, StorageError<u64>> {
+        let is_empty = match (range.start_bound(), range.end_bound()) {
+            (Bound::Included(start), Bound::Excluded(end)) => start >= end,
+            (Bound::Included(start), Bound::Included(end)) => start > end,
+            _ => false,
+        };
+        if is_empty {
+            return Ok(Vec::new());
+        }
+        let state = self.inner.state.lock();
+        Ok(state.entries.range(range).map(|(_, entry)| entry.clone()).collect())
+    }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry>, StorageError<u64>> {
+        self.try_get_log_entries(start..end.min(start + ENTRIES_AT_ONCE)).await
+    }
+}
+
+impl RaftLogStorage<TypeConfig> for LogStore {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError<u64>> {
+        let state = self.inner.state.lock();
+        if let Some(hole) = state.first_hole() {
+            return Err(read_error(io::Error::other(format!("entry {hole} is missing"))));
+        }
+        Ok(LogState { last_purged_log_id: state.purged, last_log_id: state.last_log_id() })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
+        // That the candidate of a stored vote has won may get lost: its next request says it again.
+        let is_new = self.vote().is_none_or(|stored| stored.leader_id != vote.leader_id);
+        self.write(vec![Record::Vote(*vote)], is_new).await.map_err(write_error)
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
+        Ok(self.inner.state.lock().vote)
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId<u64>>) -> Result<(), StorageError<u64>> {
+        if committed.is_some_and(|committed| committed.index < self.inner.state.lock().skips_until) {
+            return Ok(());
+        }
+        if self.inner.disk.is_slow() {
+            // The log's thread would sync it, and the next entry would wait for that. It goes with that
+            // entry.
+            self.inner.state.lock().apply(Record::Committed(committed));
+            return Ok(());
+        }
+        self.write(vec![Record::Committed(committed)], false).await.map_err(write_error)
+    }
+
+    async fn read_committed(&mut self) -> Result<Option<LogId<u64>>, StorageError<u64>> {
+        let state = self.inner.state.lock();
+        // The hint may be newer than the entries, if they were truncated. Then it says nothing.
+        Ok(state.committed.filter(|committed| state.last_log_id().is_some_and(|last| *committed <= last)))
+    }
+
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: LogFlushed<TypeConfig>,
+    ) -> Result<(), StorageError<u64>>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let hint = self.inner.disk.is_slow().then(|| Record::Committed(self.inner.state.lock().committed));
+        let records = hint.into_iter().chain(entries.into_iter().map(Record::Entry)).collect();
+        let result = self.write(records, true).await;
+        let flushed = result.as_ref().copied().map_err(|error| io::Error::other(error.to_string()));
+        callback.log_io_completed(flushed);
+        result.map_err(write_error)
+    }
+
+    async fn truncate(&mut self, from: LogId<u64>) -> Result<(), StorageError<u64>> {
+        self.write(vec![Record::Truncate(from.index)], true).await.map_err(write_error)
+    }
+
+    async fn purge(&mut self, upto: LogId<u64>) -> Result<(), StorageError<u64>> {
+        self.wait_for_snapshot(upto).await.map_err(write_error)?;
+        self.write(vec![Record::Purge(upto)], false).await.map_err(write_error)?;
+        self.rewrite().await.map_err(write_error)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,197 @@
+//! FORMAT: the entries of the metadata group's log, and the requests between its members. MessagePack;
+//! variants are written by name and fields by position: new ones go to the end. The registry and its changes
+//! are encoded by `wire/registry.rs`.
+//!
+//! Every request carries the id of the cluster whose group it is meant for. A member of another group does
+//! not process it.
+
+/// FORMAT: what nodes outside the metadata group ask for, and what has changed in the registry.
+pub(crate) mod sync;
+
+use std::io::Cursor;
+
+use holdfast_cluster::{Change, Outcome, Registry};
+use holdfast_ids::{ClusterId, Epoch, NodeId, SlotRange};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
+    VoteRequest, VoteResponse,
+};
+use serde::{Deserialize, Serialize};
+
+use sync::{Having, News};
+
+/// Bytes of a snapshot that are sent at once.
+pub const SNAPSHOT_CHUNK_BYTES: u64 = 4 << 20;
+
+openraft::declare_raft_types!(
+    /// The metadata group's types for openraft. openraft 0.9, because 0.10 is still an alpha on the package
+    /// registry (2026-11).
+    pub TypeConfig:
+        D = LoggedChange,
+        R = LoggedOutcome,
+        NodeId = u64,
+        Node = RaftMember,
+        Entry = openraft::Entry<TypeConfig>,
+        SnapshotData = Cursor<Vec<u8>>,
+        AsyncRuntime = crate::runtime::RaftRuntime,
+);
+
+/// openraft's id of a node: the first bytes of the node id. They are random, so no two nodes of a cluster
+/// share them.
+pub fn raft_id(node: NodeId) -> u64 {
+    let [a, b, c, d, e, f, g, h, ..] = node.0;
+    u64::from_le_bytes([a, b, c, d, e, f, g, h])
+}
+
+/// A member in Raft's membership. Its address is in the registry.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct RaftMember {
+    #[serde(with = "serde_bytes")]
+    id: [u8; 20],
+}
+
+impl RaftMember {
+    /// The member with this id.
+    pub fn new(node: NodeId) -> Self {
+        Self { id: node.0 }
+    }
+
+    /// Its id.
+    pub fn node(&self) -> NodeId {
+        NodeId(self.id)
+    }
+}
+
+/// A change as the group's log holds it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LoggedChange(#[serde(with = "holdfast_net::wire::pack")] pub Change);
+
+/// The outcome of a change, as the node that asked for it receives it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum LoggedOutcome {
+    /// It took effect.
+    Done,
+    /// There was nothing to change.
+    Unchanged,
+    /// The node is a member now.
+    Joined {
+        /// Its shard's epoch.
+        epoch: u64,
+        /// Slots that the node claimed and that other shards own.
+        #[serde(with = "holdfast_net::wire::pack")]
+        dropped: Vec<SlotRange>,
+    },
+    /// An election or handover is under way at this epoch, or an epoch was set or bumped to it.
+    Epoch(u64),
+    /// Nothing was changed. Holds the text of the error reply.
+    Refused(String),
+}
+
+impl From<Outcome> for LoggedOutcome {
+    fn from(outcome: Outcome) -> Self {
+        match outcome {
+            Outcome::Done => Self::Done,
+            Outcome::Unchanged => Self::Unchanged,
+            Outcome::Joined { epoch, dropped } => Self::Joined { epoch: epoch.0, dropped },
+            Outcome::Epoch(epoch) => Self::Epoch(epoch.0),
+            Outcome::Refused(refusal) => Self::Refused(refusal.to_string()),
+        }
+    }
+}
+
+impl LoggedOutcome {
+    /// The outcome as the core has it.
+    ///
+    /// # Errors
+    /// The text of the error reply, when the change was refused.
+    pub fn into_result(self) -> Result<Outcome, String> {
+        match self {
+            Self::Done => Ok(Outcome::Done),
+            Self::Unchanged => Ok(Outcome::Unchanged),
+            Self::Joined { epoch, dropped } => Ok(Outcome::Joined { epoch: Epoch(epoch), dropped }),
+            Self::Epoch(epoch) => Ok(Outcome::Epoch(Epoch(epoch))),
+            Self::Refused(text) => Err(text),
+        }
+    }
+}
+
+/// The registry, for a snapshot.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PackedRegistry(#[serde(with = "holdfast_net::wire::pack")] pub Registry);
+
+/// What one member asks another one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Question {
+    /// Raft: entries to append, or a heartbeat.
+    Append(AppendEntriesRequest<TypeConfig>),
+    /// Raft: asks for a vote.
+    Vote(VoteRequest<u64>),
+    /// Raft: a piece of a snapshot.
+    Snapshot(InstallSnapshotRequest<TypeConfig>),
+    /// A change that the asked member is to propose if it leads.
+    Propose(LoggedChange),
+    /// Whether the asker may stand for election, because the asked member has not heard from a leader lately
+    /// either.
+    MayStand,
+    /// The newest rules that the asked member knows ([`Registry::rules`]).
+    NewestRules,
+    /// Whether the cluster has forgotten the node since the registry had this version.
+    WasForgotten {
+        /// The node that asks.
+        #[serde(with = "holdfast_net::wire::pack")]
+        node: NodeId,
+        /// Version of the newest registry that it has.
+        version: u64,
+    },
+    /// What has changed since the asker's registry. The answer comes when something has changed, or after a
+    /// while.
+    News(Having),
+}
+
+/// A question with the group that it is meant for.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Request {
+    /// The cluster whose group is asked.
+    #[serde(with = "holdfast_net::wire::pack")]
+    pub cluster: ClusterId,
+    /// The question.
+    pub question: Question,
+}
+
+/// The answer to a [`Question`].
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Answer {
+    /// To [`Question::Append`].
+    Append(AppendEntriesResponse<u64>),
+    /// To [`Question::Vote`].
+    Vote(VoteResponse<u64>),
+    /// To [`Question::Snapshot`].
+    Snapshot(InstallSnapshotResponse<u64>),
+    /// To [`Question::Propose`]: the change is committed.
+    Proposed {
+        /// The change's outcome.
+        outcome: LoggedOutcome,
+        /// Index of its log entry.
+        index: u64,
+    },
+    /// To [`Question::MayStand`].
+    MayStand(bool),
+    /// To [`Question::Propose`]: the asked member does not lead. Nothing was proposed.
+    NotLeader,
+    /// The asked node belongs to another group.
+    OtherCluster,
+    /// The request failed, or its outcome is not known.
+    Failed(String),
+    /// To [`Question::NewestRules`].
+    NewestRules(u32),
+    /// To [`Question::WasForgotten`].
+    WasForgotten(bool),
+    /// To [`Question::News`].
+    News(Box<News>),
+    /// To [`Question::News`]: every node of this cluster is a member of the metadata group and gets the
+    /// registry from its leader. A node that is behind is told all the same.
+    NotFed,
+}
+
+#[cfg(test)]
+mod tests;

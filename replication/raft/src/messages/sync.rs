@@ -1,0 +1,119 @@
+//! FORMAT: how a node outside the metadata group gets the registry from a member of the group. It says what
+//! it has ([`Having`]), and gets what is new ([`News`]), as a request and an answer of [`crate::messages`]. A
+//! fed node's log of the metadata group holds the same deltas.
+//!
+//! Registries are compared by their digest: XXH3 (64 bits) of the bytes that a snapshot has of them. Under
+//! the same rules ([`Registry::rules`]) all versions write the same bytes. Where they do not, a node gets the
+//! whole registry at each change.
+
+use std::collections::BTreeSet;
+
+use holdfast_cluster::{Registry, RegistryDelta};
+use holdfast_ids::NodeId;
+use holdfast_net::wire::body;
+use holdfast_net::wire::pack::Pack;
+use openraft::LogId;
+use serde::{Deserialize, Serialize, Serializer};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// What the asking node has.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Having {
+    /// The version of its registry; 0: it needs the whole registry.
+    pub version: u64,
+    /// The digest of its registry.
+    pub digest: u64,
+    /// The leader of the metadata group, as it was last told.
+    #[serde(with = "holdfast_net::wire::pack")]
+    pub leader: Option<NodeId>,
+    /// The nodes whose votes count, as it was last told.
+    #[serde(with = "holdfast_net::wire::pack")]
+    pub voting: BTreeSet<NodeId>,
+}
+
+/// What is new for the asking node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct News {
+    /// What has changed in the registry; `None`: nothing.
+    #[serde(with = "holdfast_net::wire::pack")]
+    pub delta: Option<RegistryDelta>,
+    /// The digest of the newest registry.
+    pub digest: u64,
+    /// The newest entry of the group's log that is in the registry.
+    pub entry: Option<LogId<u64>>,
+    /// The leader of the group; `None` if the answering node has not heard from one lately. Then `voting`
+    /// says nothing either.
+    #[serde(with = "holdfast_net::wire::pack")]
+    pub leader: Option<NodeId>,
+    /// The nodes whose votes count.
+    #[serde(with = "holdfast_net::wire::pack")]
+    pub voting: BTreeSet<NodeId>,
+}
+
+struct AsInSnapshots<'a>(&'a Registry);
+
+impl Serialize for AsInSnapshots<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.0.pack(to)
+    }
+}
+
+/// The digest of a registry.
+pub fn digest(registry: &Registry) -> u64 {
+    // Encoding never fails in practice: the encoder writes into memory.
+    body::encode(&AsInSnapshots(registry)).map_or(0, |bytes| xxh3_64(&bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_cluster::{Change, NodeAddress, NodeRecord};
+    use holdfast_ids::{ClusterId, Epoch, Incarnation, ShardId, SlotId, SlotRange, Zone};
+    use openraft::CommittedLeaderId;
+
+    use super::*;
+    use crate::messages::PackedRegistry;
+
+    fn record(n: u8) -> NodeRecord {
+        NodeRecord {
+            id: NodeId([n; 20]),
+            address: NodeAddress {
+                ip: "10.0.0.1".into(),
+                hostname: String::new(),
+                port: 7000,
+                bus_port: 17000,
+                replica_set: None,
+            },
+            zone: Zone("z".into()),
+            shard: ShardId([n; 20]),
+            incarnation: Incarnation(1),
+            no_failover: false,
+        }
+    }
+
+    #[test]
+    fn news_are_decoded_as_they_were_encoded_and_a_digest_is_that_of_the_snapshots_bytes() {
+        let mut registry = Registry::default();
+        registry.apply(&Change::Found { cluster: ClusterId([9; 20]), node: record(1) });
+        registry.apply(&Change::AddNode { node: record(2), epoch: Epoch(0), claims: vec![] });
+        let bytes = body::encode(&PackedRegistry(registry.clone())).unwrap();
+        assert_eq!(digest(&registry), xxh3_64(&bytes));
+        let slot = SlotId::new(7).unwrap();
+        let delta = RegistryDelta {
+            since: 4,
+            changed: registry,
+            removed_nodes: BTreeSet::from([NodeId([3; 20])]),
+            removed_shards: BTreeSet::from([ShardId([3; 20])]),
+            freed_slots: vec![SlotRange { first: slot, last: slot }],
+        };
+        let news = News {
+            delta: Some(delta),
+            digest: u64::MAX,
+            entry: Some(LogId::new(CommittedLeaderId::new(3, 4), 5)),
+            leader: Some(NodeId([1; 20])),
+            voting: BTreeSet::from([NodeId([1; 20])]),
+        };
+        let bytes = body::encode(&news).unwrap();
+        assert_eq!(body::decode::<News>(&bytes).unwrap(), news);
+        assert!((0..bytes.len()).all(|length| body::decode::<News>(&bytes[..length]).is_err()));
+    }
+}

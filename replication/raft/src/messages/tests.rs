@@ -1,0 +1,231 @@
+//! Tests of the metadata group's formats.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_cluster::in_sync::WriteAck;
+use holdfast_cluster::registry::NEWEST_RULES;
+use holdfast_cluster::registry::change::{Expected, NodeAddress, NodeRecord};
+use holdfast_cluster::registry::durations::Durations;
+use holdfast_cluster::registry::stored_users::UsersChange;
+use holdfast_ids::{Incarnation, ShardId, SlotId, Zone};
+use holdfast_net::wire::body::{decode, encode};
+use holdfast_test_support::samples;
+use openraft::{CommittedLeaderId, EntryPayload, LogId, Membership, SnapshotMeta, StoredMembership, Vote};
+
+use super::*;
+
+fn id(n: u8) -> NodeId {
+    NodeId([n; 20])
+}
+
+fn record(n: u8) -> NodeRecord {
+    NodeRecord {
+        id: id(n),
+        address: NodeAddress {
+            ip: "10.0.0.1".into(),
+            hostname: String::new(),
+            port: 7000,
+            bus_port: 17000,
+            replica_set: None,
+        },
+        zone: Zone("z".into()),
+        shard: ShardId([n; 20]),
+        incarnation: Incarnation(1),
+        no_failover: false,
+    }
+}
+
+fn slots(first: u16, last: u16) -> SlotRange {
+    SlotRange { first: SlotId::new(first).unwrap(), last: SlotId::new(last).unwrap() }
+}
+
+/// One of each change.
+fn one_of_each() -> Vec<Change> {
+    let expected = Expected { epoch: Epoch(3), master: id(1), pending: Some(Epoch(4)), generation: 5 };
+    let slots = vec![slots(0, 16383)];
+    let shard = ShardId([1; 20]);
+    let set = BTreeSet::from([id(1), id(2), id(3)]);
+    vec![
+        Change::Found { cluster: ClusterId([9; 20]), node: record(1) },
+        Change::AddNode { node: record(2), epoch: Epoch(2), claims: slots.clone() },
+        Change::ForgetNode { node: id(1), by: id(2) },
+        Change::ResetNode { node: id(1) },
+        Change::UpdateNode {
+            node: id(1),
+            address: record(1).address,
+            zone: Zone::default(),
+            incarnation: Incarnation(7),
+            no_failover: true,
+            follows: vec![Incarnation(6), Incarnation(5)],
+        },
+        Change::AssignSlots { node: id(1), slots: slots.clone() },
+        Change::UnassignSlots { slots: slots.clone() },
+        Change::FlushSlots { node: id(1) },
+        Change::Replicate { node: id(1), master: id(2), node_is_empty: true },
+        Change::BeginElection { shard, expected, candidate: Some(id(2)) },
+        Change::Promote { shard, expected, master: id(2) },
+        Change::BeginHandover { shard, expected, to: id(2) },
+        Change::AbortHandover { shard, expected },
+        Change::SetInSync { shard, expected, from: BTreeSet::new(), to: set.clone() },
+        Change::SetVoters { from: set.clone(), to: set },
+        Change::ConfirmVoters { voters_version: 7 },
+        Change::RetireFormerVoters { voters_version: 7 },
+        Change::SetConfigEpoch { node: id(1), epoch: Epoch(5) },
+        Change::BumpEpoch { node: id(1) },
+        Change::SetUncleanFailover { shard, expected, allowed: true },
+        Change::SetWriteAck { shard, expected, write_ack: WriteAck::Local },
+        Change::AcceptLoss { shard, expected, node: id(2) },
+        Change::PromoteUnclean { shard, expected, master: id(2) },
+        Change::BeginRules { rules: NEWEST_RULES },
+        Change::ReportDurations {
+            node: id(1),
+            durations: Durations { node_timeout_ms: 15_000, lease_ms: 900 },
+        },
+        Change::MoveSlots { slots, from: shard, source: expected, to: ShardId([2; 20]), target: expected },
+        Change::SetStandbys { from: None, to: Some(BTreeSet::from([id(1), id(3)])) },
+        Change::LeaveCluster { node: id(1), shard, expected },
+        Change::SetUsers(UsersChange {
+            based_on: 3,
+            users: BTreeMap::from([("app".into(), Some("on ~app:* +get".into())), ("gone".into(), None)]),
+        }),
+    ]
+}
+
+#[test]
+fn changes_have_the_bytes_of_the_samples() {
+    let encoded = |change: &Change| encode(&LoggedChange(change.clone())).unwrap();
+    samples::check("metadata-changes", &samples::of_each(&one_of_each(), encoded));
+}
+
+#[test]
+fn registries_have_the_bytes_of_the_samples() {
+    let bytes = encode(&PackedRegistry(full_registry())).unwrap();
+    samples::check("metadata-registry", &[("Registry".to_owned(), bytes)]);
+}
+
+#[test]
+fn requests_and_answers_have_the_bytes_of_the_samples() {
+    let log_id = |index| LogId::new(CommittedLeaderId::new(3, 7), index);
+    let vote = Vote::new(3, 7);
+    let members = BTreeMap::from([(7, RaftMember::new(id(7))), (8, RaftMember::new(id(8)))]);
+    let membership = Membership::new(vec![BTreeSet::from([7])], members);
+    let change = LoggedChange(Change::BumpEpoch { node: id(1) });
+    let payloads = [
+        EntryPayload::Blank,
+        EntryPayload::Normal(change.clone()),
+        EntryPayload::Membership(membership.clone()),
+    ];
+    let entries = payloads.into_iter().zip(5..);
+    let entries = entries.map(|(payload, index)| openraft::Entry { log_id: log_id(index), payload });
+    let questions = [
+        Question::Append(AppendEntriesRequest {
+            vote,
+            prev_log_id: Some(log_id(4)),
+            entries: entries.collect(),
+            leader_commit: Some(log_id(3)),
+        }),
+        Question::Vote(VoteRequest { vote, last_log_id: Some(log_id(4)) }),
+        Question::Snapshot(InstallSnapshotRequest {
+            vote,
+            meta: SnapshotMeta {
+                last_log_id: Some(log_id(4)),
+                last_membership: StoredMembership::new(Some(log_id(1)), membership),
+                snapshot_id: "3-7-4".to_owned(),
+            },
+            offset: 300,
+            data: vec![1, 200, 3],
+            done: true,
+        }),
+        Question::Propose(change),
+        Question::MayStand,
+        Question::NewestRules,
+        Question::WasForgotten { node: id(2), version: 9 },
+    ];
+    let request = |question: &Question| Request { cluster: ClusterId([9; 20]), question: question.clone() };
+    let mut written = samples::of_each(&questions, |question| encode(&request(question)).unwrap());
+    let outcomes = [
+        LoggedOutcome::Done,
+        LoggedOutcome::Unchanged,
+        LoggedOutcome::Joined { epoch: 3, dropped: vec![slots(3, 4)] },
+        LoggedOutcome::Epoch(3),
+        LoggedOutcome::Refused("ERR no".to_owned()),
+    ];
+    let mut answers = vec![
+        Answer::Append(AppendEntriesResponse::Success),
+        Answer::Append(AppendEntriesResponse::PartialSuccess(Some(log_id(4)))),
+        Answer::Append(AppendEntriesResponse::Conflict),
+        Answer::Append(AppendEntriesResponse::HigherVote(vote)),
+        Answer::Vote(VoteResponse { vote, vote_granted: true, last_log_id: Some(log_id(4)) }),
+        Answer::Snapshot(InstallSnapshotResponse { vote }),
+        Answer::MayStand(true),
+        Answer::NotLeader,
+        Answer::OtherCluster,
+        Answer::Failed("why".to_owned()),
+        Answer::NewestRules(4),
+        Answer::WasForgotten(true),
+    ];
+    answers.extend(outcomes.map(|outcome| Answer::Proposed { outcome, index: 4 }));
+    for (name, bytes) in samples::of_each(&answers, |answer| encode(answer).unwrap()) {
+        assert_eq!(encode(&decode::<Answer>(&bytes).unwrap()).unwrap(), bytes, "{name}");
+        written.push((format!("answer: {name}"), bytes));
+    }
+    for (name, bytes) in &written[..questions.len()] {
+        assert_eq!(encode(&decode::<Request>(bytes).unwrap()).unwrap(), *bytes, "{name}");
+    }
+    samples::check("metadata-requests", &written);
+}
+
+#[test]
+fn every_change_is_decoded_as_it_was_encoded() {
+    for change in one_of_each() {
+        let bytes = encode(&LoggedChange(change.clone())).unwrap();
+        assert_eq!(decode::<LoggedChange>(&bytes).unwrap().0, change);
+        assert!(decode::<LoggedChange>(&bytes[..bytes.len() - 1]).is_err());
+    }
+}
+
+/// A registry all of whose fields have values.
+fn full_registry() -> Registry {
+    let mut registry = Registry::default();
+    registry.apply(&Change::Found { cluster: ClusterId([9; 20]), node: record(1) });
+    for n in 2..5 {
+        registry.apply(&Change::AddNode { node: record(n), epoch: Epoch(0), claims: vec![] });
+    }
+    registry.apply(&Change::AssignSlots { node: id(1), slots: vec![slots(0, 5), slots(7, 9)] });
+    registry.apply(&Change::Replicate { node: id(2), master: id(1), node_is_empty: true });
+    registry.apply(&Change::ForgetNode { node: id(4), by: id(1) });
+    let (&shard, register) = registry.shards.iter().next().unwrap();
+    let expected = register.expected();
+    registry.apply(&Change::BeginElection { shard, expected, candidate: Some(id(2)) });
+    assert!(registry.shards[&shard].pending.is_some() && !registry.forgotten.is_empty());
+    let nodes: Vec<NodeId> = registry.nodes.keys().copied().collect();
+    for node in nodes {
+        registry.apply(&Change::ReportDurations {
+            node,
+            durations: Durations { node_timeout_ms: 15_000, lease_ms: 900 },
+        });
+    }
+    assert!(registry.durations.in_force.is_some() && registry.durations.former_lease_ms.is_some());
+    let users = registry.users.change_to(&BTreeMap::from([("app".into(), "on ~app:* +get".into())]));
+    assert_eq!(registry.apply(&Change::SetUsers(users)), Outcome::Done);
+    let to = Some(BTreeSet::from([id(3)]));
+    assert_eq!(registry.apply(&Change::SetStandbys { from: None, to }), Outcome::Done);
+    registry
+}
+
+#[test]
+fn a_registry_with_all_fields_set_survives_a_snapshot() {
+    let registry = full_registry();
+    let bytes = encode(&PackedRegistry(registry.clone())).unwrap();
+    assert_eq!(decode::<PackedRegistry>(&bytes).unwrap().0, registry);
+}
+
+#[test]
+fn newer_rules_than_this_build_knows_are_refused() {
+    let newer = BTreeMap::from([("BeginRules", [NEWEST_RULES + 1])]);
+    let error = decode::<LoggedChange>(&encode(&newer).unwrap()).unwrap_err().to_string();
+    assert!(error.contains("start the newer version"), "{error}");
+    let registry = Registry { rules: NEWEST_RULES + 1, ..Registry::default() };
+    let error = decode::<PackedRegistry>(&encode(&PackedRegistry(registry)).unwrap()).unwrap_err();
+    assert!(error.to_string().contains("start the newer version"), "{error}");
+}

@@ -1,0 +1,138 @@
+//! Works on the metadata group's log while its node does not run: reads what it knows, and begins a new group
+//! from it when a majority of the voters is lost for good. The new registry is made by
+//! [`holdfast_cluster::registry::recover`].
+//!
+//! Only the directory `metadata/` changes, by records appended to its log. The node that begins the new group
+//! gets one batch of four records, all or nothing: Begin (the new cluster's id, founder), Snapshot (the new
+//! registry; this node is Raft's only member), Purge (up to the entry that the snapshot claims to be of, one
+//! after the last entry that existed) and Vote (the next term, for this node). Every other survivor gets two:
+//! Begin (the new cluster's id, not founder) and Fed (the nodes that it can ask). Readers treat everything
+//! before a Begin as void.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+
+use holdfast_cluster::Registry;
+use holdfast_ids::{BootId, ClusterId, NodeId};
+use holdfast_net::platform;
+use holdfast_net::wire::body;
+use openraft::{CommittedLeaderId, EntryPayload, LogId, Membership, StoredMembership, Vote};
+
+use super::error::GroupError;
+use super::log_store::{Group, LogStore, StoredSnapshot};
+use crate::messages::{PackedRegistry, RaftMember, raft_id};
+
+/// What a node's log of the metadata group holds.
+#[derive(Clone, Debug)]
+pub struct KnownMetadata {
+    /// The group whose log this is.
+    pub group: Option<Group>,
+    /// The registry after every entry in the log, including entries that this node does not know to be
+    /// committed: a committed change must not be left out. Or the one that this node was fed, if that is
+    /// newer.
+    pub registry: Registry,
+    /// Term and index of the last entry that is in the registry.
+    pub last: Option<(u64, u64)>,
+    /// Raft's voters; two sets if they were being changed.
+    pub voting: Vec<BTreeSet<NodeId>>,
+    /// When the newest entry was written, ms since 1970; 0 if the log is empty.
+    pub written_ms: u64,
+}
+
+impl KnownMetadata {
+    /// Whether these nodes can go on by themselves. Raft's voters follow the registry's a moment later, so
+    /// majorities of both are needed.
+    pub fn can_go_on_with(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        let is_majority = |of: &BTreeSet<NodeId>| of.intersection(nodes).count() * 2 > of.len();
+        is_majority(&self.registry.voters) && self.voting.iter().all(is_majority)
+    }
+}
+
+/// The log of a stopped node. The lock of the data directory protects it.
+pub struct OfflineGroup {
+    store: LogStore,
+    runtime: tokio::runtime::Runtime,
+    known: KnownMetadata,
+}
+
+impl OfflineGroup {
+    /// Opens the log in `directory`. The caller has to hold the lock of the data directory.
+    ///
+    /// # Errors
+    /// When the log is damaged or cannot be read. The error names the place.
+    pub fn open(directory: &Path, boot: BootId) -> Result<Self, GroupError> {
+        let runtime = platform::runtime().map_err(GroupError::raft)?;
+        let store = LogStore::open(directory, boot)?;
+        let known = read_known(&store)?;
+        Ok(Self { store, runtime, known })
+    }
+
+    /// What the log holds.
+    pub fn known(&self) -> &KnownMetadata {
+        &self.known
+    }
+
+    /// Begins the group of another cluster with this registry and `me` as its only voter, durably.
+    ///
+    /// # Errors
+    /// When it cannot be written. Then the log is either unchanged, or holds the whole new group.
+    pub fn begin_group(&mut self, me: NodeId, registry: &Registry) -> Result<(), GroupError> {
+        let id = raft_id(me);
+        let term_known = self.store.vote().map_or(0, |vote| vote.leader_id().term);
+        let (last_term, last_index) = self.known.last.unwrap_or_default();
+        let term = term_known.max(last_term) + 1;
+        let last = LogId::new(CommittedLeaderId::new(term, id), last_index + 1);
+        let nodes = BTreeMap::from([(id, RaftMember::new(me))]);
+        let membership = Membership::new(vec![BTreeSet::from([id])], nodes);
+        let membership = StoredMembership::new(Some(last), membership);
+        let snapshot = StoredSnapshot::new(registry, Some(last), membership).map_err(GroupError::raft)?;
+        let group = Group { cluster: registry.cluster, founder: true };
+        let begun = self.store.begin_with(group, snapshot, Vote::new(term, id));
+        self.runtime.block_on(begun).map_err(GroupError::from)
+    }
+
+    /// Leaves the present group for that of `cluster`, without any data. The new group's leader, or another
+    /// member, sends everything.
+    ///
+    /// # Errors
+    /// When it cannot be written.
+    pub fn join_group(&mut self, cluster: ClusterId) -> Result<(), GroupError> {
+        let nodes: Vec<_> = self.known.registry.nodes.values().cloned().collect();
+        let begun = self.store.begin_knowing(Group { cluster, founder: false }, &nodes);
+        self.runtime.block_on(begun).map_err(GroupError::from)
+    }
+}
+
+fn read_known(store: &LogStore) -> Result<KnownMetadata, GroupError> {
+    let snapshot = store.snapshot();
+    let mut registry = match &snapshot {
+        Some(snapshot) => body::decode::<PackedRegistry>(&snapshot.registry).map_err(io::Error::other)?.0,
+        None => Registry::default(),
+    };
+    let mut membership = snapshot.as_ref().map(|snapshot| snapshot.meta.last_membership.membership().clone());
+    let mut last = snapshot.and_then(|snapshot| snapshot.meta.last_log_id);
+    for entry in store.entries() {
+        if Some(entry.log_id) <= last {
+            continue; // In the snapshot already.
+        }
+        last = Some(entry.log_id);
+        match &entry.payload {
+            // A refused change is ignored: the group refused it too.
+            EntryPayload::Normal(change) => drop(registry.apply(&change.0)),
+            EntryPayload::Membership(newer) => membership = Some(newer.clone()),
+            EntryPayload::Blank => {}
+        }
+    }
+    if let Some(fed) = store.fed().filter(|fed| fed.registry.is_founded() && fed.entry > last) {
+        (registry, last) = (Registry::clone(&fed.registry), fed.entry);
+        membership = None;
+    }
+    let voting = membership.map_or_else(Vec::new, |membership| {
+        let nodes =
+            |ids: &BTreeSet<u64>| ids.iter().filter_map(|id| Some(membership.get_node(id)?.node())).collect();
+        membership.get_joint_config().iter().map(nodes).collect()
+    });
+    let last = last.map(|last| (last.leader_id.term, last.index));
+    Ok(KnownMetadata { group: store.group(), registry, last, voting, written_ms: store.newest_entry_ms() })
+}

@@ -1,0 +1,173 @@
+//! Brings changes to the leader of the metadata group, whichever node that is.
+
+use std::time::Duration;
+
+use holdfast_cluster::{Change, Outcome, ProposalError};
+use holdfast_ids::NodeId;
+use holdfast_net::platform;
+
+use super::network::RequestError;
+use super::publisher::GroupState;
+use super::run::{Run, WriteOutcome};
+use crate::messages::{Answer, LoggedChange, LoggedOutcome, Question, RaftMember};
+
+/// Pause between two attempts.
+const PAUSE_MS: u64 = 20;
+
+/// The result of one attempt.
+enum Attempt {
+    /// The change is committed, at this index.
+    Done(LoggedOutcome, u64),
+    /// Nothing was proposed. Try again.
+    Again,
+    /// As [`Self::Again`], because the asked member cannot be reached. Others may reach it.
+    Unreached,
+    /// Raft has stopped on this node, and there is no other voter.
+    Stopped(String),
+    /// The outcome is not known.
+    Unknown(String),
+}
+
+/// Proposes a change. Waits for a leader for at most [`Run::commit_ms`], and as long again for the commit.
+///
+/// # Errors
+/// When the change was refused, there is no leader, or the outcome is not known.
+pub async fn propose(run: &Run, change: Change) -> Result<Outcome, ProposalError> {
+    let change = LoggedChange(change);
+    let give_up_ms = platform::now_ms() + run.commit_ms();
+    loop {
+        match attempt(run, &change).await {
+            Attempt::Done(outcome, index) => {
+                // So that this node shows the change to the client that asked for it. If this node lags
+                // further behind, it does not wait.
+                let soon = Duration::from_millis(run.settings.append_ms(run.store.disk()));
+                let has_effect = !matches!(outcome, LoggedOutcome::Unchanged | LoggedOutcome::Refused(_));
+                run.wait_for_entry(index, has_effect, soon).await;
+                return outcome.into_result().map_err(ProposalError::Refused);
+            }
+            Attempt::Stopped(why) => return Err(ProposalError::Stopped(why)),
+            // `redis-cli --cluster del-node` sends it to every node, while the leader that it removes steps
+            // down. A second one changes nothing.
+            Attempt::Unknown(_)
+                if matches!(change.0, Change::ForgetNode { .. }) && platform::now_ms() < give_up_ms =>
+            {
+                platform::sleep_ms(PAUSE_MS).await;
+            }
+            Attempt::Unknown(why) => return Err(ProposalError::OutcomeUnknown(why)),
+            Attempt::Again | Attempt::Unreached if platform::now_ms() >= give_up_ms => {
+                return Err(ProposalError::NoLeader);
+            }
+            // Each attempt connects to every voter, and on slow disks an election takes many seconds.
+            Attempt::Again | Attempt::Unreached => {
+                platform::sleep_ms(PAUSE_MS + run.store.disk().sync_ms() / 4).await;
+            }
+        }
+    }
+}
+
+/// Returns a moment after another node has become leader. A leader that hangs, for example because of its
+/// disk, never answers.
+async fn wait_until_replaced(run: &Run, leader: NodeId) {
+    let is_another = |state: &GroupState| state.leader.is_some_and(|now| now != leader);
+    if run.watch().wait_for(is_another).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+    platform::sleep_ms(run.settings.lease_ms()).await;
+}
+
+async fn attempt(run: &Run, change: &LoggedChange) -> Attempt {
+    let state = run.raft.metrics().borrow().running_state.clone();
+    if let Err(error) = state {
+        let is_alone = run.registry().other_voters(run.identity.node).next().is_none();
+        return if is_alone {
+            Attempt::Stopped(error.to_string())
+        } else {
+            ask_voters(run, change, None).await
+        };
+    }
+    if run.has_hanging_disk() {
+        return ask_voters(run, change, None).await;
+    }
+    let leader = run.leader().filter(|leader| !run.has_fallen_silent(*leader));
+    let Some(leader) = leader else { return ask_voters(run, change, None).await };
+    if leader == run.identity.node {
+        return match run.write(change.clone()).await {
+            WriteOutcome::Done(outcome, index) => Attempt::Done(outcome, index),
+            WriteOutcome::NotLeader => Attempt::Again,
+            WriteOutcome::Unknown(why) => Attempt::Unknown(why),
+        };
+    }
+    let asking = async {
+        match ask(run, leader, change).await {
+            Attempt::Unreached => ask_voters(run, change, Some(leader)).await,
+            tried => tried,
+        }
+    };
+    tokio::select! {
+        tried = asking => tried,
+        () = wait_until_replaced(run, leader) => Attempt::Unknown("its leader was replaced meanwhile".into()),
+    }
+}
+
+/// Asks each voter in turn, except for one that cannot be reached. Those that do not lead pass the change on.
+/// So a master can hand over although its disk hangs and its Raft does not know which node leads, and it can
+/// drop a replica although the path to the leader is cut.
+async fn ask_voters(run: &Run, change: &LoggedChange, unreached: Option<NodeId>) -> Attempt {
+    let registry = run.registry();
+    let is_other = |voter: &&NodeId| **voter != run.identity.node && Some(**voter) != unreached;
+    let mut others: Vec<_> = registry.voters.iter().filter(is_other).collect();
+    // A voter that does not answer may have the change, so no further one is asked then. The order is random,
+    // so that the next attempt may start with another voter.
+    fastrand::shuffle(&mut others);
+    // Voters that have fallen silent come last.
+    others.sort_by_key(|voter| run.has_fallen_silent(**voter));
+    for &voter in others {
+        match ask(run, voter, change).await {
+            Attempt::Again | Attempt::Unreached => {}
+            tried => return tried,
+        }
+    }
+    Attempt::Again
+}
+
+/// Asks another member to propose the change if it leads.
+async fn ask(run: &Run, member: NodeId, change: &LoggedChange) -> Attempt {
+    // On a new connection each time: on an old one it would not be known whether the member still reads it.
+    let mut client = run.clients.client_for(&RaftMember::new(member));
+    // The host of a process that stands still accepts connections, and then no hello comes.
+    let falls_silent = async {
+        platform::sleep_ms(run.settings.patience_ms()).await;
+        while !run.has_fallen_silent(member) {
+            platform::sleep_ms(PAUSE_MS).await;
+        }
+        platform::sleep_ms(run.settings.lease_ms()).await;
+    };
+    // Also when its process has ended: this node may not have heard of the next leader, which does not know
+    // the node's new address.
+    tokio::select! {
+        connected = client.connect() => if connected.is_err() { return Attempt::Unreached },
+        () = falls_silent => return Attempt::Unreached,
+    }
+    match client.ask(Question::Propose(change.clone()), Duration::from_millis(2 * run.commit_ms())).await {
+        Ok(Answer::Proposed { outcome, index }) => Attempt::Done(outcome, index),
+        // It has left the cluster a moment ago, perhaps as its leader.
+        Err(RequestError::OtherCluster) => Attempt::Unreached,
+        Ok(Answer::NotLeader) => Attempt::Again,
+        Ok(other) => Attempt::Unknown(format!("an answer to another question: {other:?}")),
+        Err(error) => Attempt::Unknown(error.to_string()),
+    }
+}
+
+/// Another node asks this one, which does not lead, to propose a change: passes it on to the leader of which
+/// this node has heard lately.
+pub async fn pass_on(run: &Run, change: &LoggedChange) -> Answer {
+    let leader = run.leader().filter(|leader| *leader != run.identity.node && run.has_leader());
+    let Some(leader) = leader.filter(|leader| !run.has_fallen_silent(*leader)) else {
+        return Answer::NotLeader;
+    };
+    match ask(run, leader, change).await {
+        Attempt::Done(outcome, index) => Answer::Proposed { outcome, index },
+        Attempt::Again | Attempt::Unreached => Answer::NotLeader,
+        Attempt::Stopped(why) | Attempt::Unknown(why) => Answer::Failed(why),
+    }
+}

@@ -1,0 +1,181 @@
+//! Publishes the metadata group's decisions to the rest of this node. They come from Raft, or, on a node
+//! outside the group, from a member of the group that feeds it (`registry_sync/client.rs`). What is newer
+//! counts.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use holdfast_cluster::Registry;
+use holdfast_ids::NodeId;
+use holdfast_net::links::address_book::AddressBook;
+use openraft::LogId;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+/// What the group has decided, as far as this node knows.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct GroupState {
+    /// The newest registry. It is not founded while this node has none.
+    pub registry: Arc<Registry>,
+    /// The node that leads the group.
+    pub leader: Option<NodeId>,
+    /// The nodes whose votes count now. They follow the registry's voters a moment later.
+    pub voting: Arc<BTreeSet<NodeId>>,
+    /// This node's Raft has stopped by itself, for example because its log cannot be written.
+    pub has_stopped: bool,
+}
+
+/// The decisions as one source has them.
+#[derive(Clone, Default, Debug)]
+pub struct Decided {
+    /// What is published of them.
+    pub state: GroupState,
+    /// The newest entry of the group's log that is in the registry.
+    pub entry: Option<LogId<u64>>,
+}
+
+#[derive(Default)]
+struct Sources {
+    raft: Decided,
+    feed: Decided,
+    has_stopped: bool,
+    /// Raft's registries before the entry with this index are not published.
+    skips_until: Option<u64>,
+}
+
+impl Sources {
+    /// Whether the feed's decisions are the ones that count.
+    fn is_fed(&self, me: NodeId) -> bool {
+        let (raft, feed) = (&self.raft.state.registry, &self.feed.state.registry);
+        feed.version > raft.version || (feed.version == raft.version && !feed.is_in_group(me))
+    }
+
+    fn newest(&self, me: NodeId) -> Decided {
+        let mut newest = if self.is_fed(me) { self.feed.clone() } else { self.raft.clone() };
+        newest.state.has_stopped = self.has_stopped;
+        newest
+    }
+}
+
+/// Publishes for one run of Raft, until that run is over.
+#[derive(Clone)]
+pub struct Publisher {
+    me: NodeId,
+    group_state: watch::Sender<GroupState>,
+    sources: Arc<Mutex<Sources>>,
+    book: AddressBook,
+    is_over: Arc<AtomicBool>,
+}
+
+impl Publisher {
+    /// A publisher for a new run.
+    pub fn begin(me: NodeId, group_state: watch::Sender<GroupState>, book: AddressBook) -> Self {
+        Self { me, group_state, sources: Arc::default(), book, is_over: Arc::default() }
+    }
+
+    /// Ends the run, and takes back what it published.
+    pub fn end(&self) {
+        self.is_over.store(true, Ordering::Release);
+        self.group_state.send_replace(GroupState::default());
+    }
+
+    /// Whether the run was ended on purpose.
+    pub fn has_ended(&self) -> bool {
+        self.is_over.load(Ordering::Acquire)
+    }
+
+    /// Publishes a new registry from Raft, with the newest entry that is in it.
+    pub fn set_registry(&self, registry: &Arc<Registry>, entry: Option<LogId<u64>>) {
+        self.change(|sources| {
+            if entry.map(|entry| entry.index) >= sources.skips_until {
+                (sources.raft.state.registry, sources.raft.entry) = (registry.clone(), entry);
+                sources.skips_until = None;
+            }
+        });
+    }
+
+    /// Publishes no registry from Raft before the committed entry with this index. An earlier goal stays, so
+    /// that it is reached however fast the log grows.
+    pub fn skip_until(&self, index: u64) {
+        self.sources.lock().skips_until.get_or_insert(index);
+    }
+
+    /// Whether registries from Raft are being skipped.
+    pub fn is_skipping(&self) -> bool {
+        self.sources.lock().skips_until.is_some()
+    }
+
+    /// Publishes who leads, as Raft knows it; `None` if there is no leader.
+    pub fn set_leader(&self, leader: Option<NodeId>) {
+        self.change(|sources| sources.raft.state.leader = leader);
+    }
+
+    /// Publishes that Raft has stopped by itself.
+    pub fn set_stopped(&self) {
+        self.change(|sources| {
+            sources.raft.state.leader = None;
+            sources.has_stopped = true;
+        });
+    }
+
+    /// Publishes the nodes whose votes count, as Raft knows them.
+    pub fn set_voting(&self, voters: BTreeSet<NodeId>) {
+        self.change(|sources| {
+            if *sources.raft.state.voting != voters {
+                sources.raft.state.voting = Arc::new(voters);
+            }
+        });
+    }
+
+    /// Publishes what a member of the group has told this node.
+    pub fn set_fed(&self, decided: Decided) {
+        self.change(|sources| sources.feed = decided);
+    }
+
+    /// Receives what is published.
+    pub fn watch(&self) -> watch::Receiver<GroupState> {
+        self.group_state.subscribe()
+    }
+
+    /// The newest decisions of this run.
+    pub fn newest(&self) -> Decided {
+        self.sources.lock().newest(self.me)
+    }
+
+    /// Whether this node gets the decisions from a feed now.
+    pub fn is_fed(&self) -> bool {
+        self.sources.lock().is_fed(self.me)
+    }
+
+    /// The version of the newest registry.
+    pub fn version(&self) -> u64 {
+        self.group_state.borrow().registry.version
+    }
+
+    /// The version of the registry that Raft has brought.
+    pub fn version_of_raft(&self) -> u64 {
+        self.sources.lock().raft.state.registry.version
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Sources)) {
+        self.group_state.send_if_modified(|group_state| {
+            if self.has_ended() {
+                return false;
+            }
+            let mut sources = self.sources.lock();
+            change(&mut sources);
+            let now = sources.newest(self.me).state;
+            let has_new_registry = !Arc::ptr_eq(&now.registry, &group_state.registry);
+            if has_new_registry && now.registry.is_founded() {
+                self.book.follow(&now.registry);
+            }
+            let is_new = has_new_registry
+                || group_state.leader != now.leader
+                || group_state.voting != now.voting
+                || group_state.has_stopped != now.has_stopped;
+            *group_state = now;
+            is_new
+        });
+    }
+}

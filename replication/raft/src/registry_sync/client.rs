@@ -1,0 +1,193 @@
+//! Feeds this node while it is outside the metadata group: asks members of the group for news, publishes the
+//! answers, and keeps the registry on disk. After a restart it begins with the copy on its disk, which may be
+//! old: the voters grant no lease to a master that does not know its shard's newest state.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_ids::NodeId;
+use holdfast_net::platform;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::schedule::{FedNode, Next, Situation};
+use super::source::Feeder;
+use crate::elections::LeaderWatch;
+use crate::log_store::LogStore;
+use crate::messages::sync::{Having, News};
+use crate::messages::{Answer, Question, RaftMember, raft_id};
+use crate::network::{MemberClient, MemberClients, RequestError};
+use crate::publisher::{Decided, GroupState, Publisher};
+use crate::settings::Settings;
+
+/// The version of another node's registry, as its gossip says.
+type Heard = (NodeId, u64);
+
+/// A question to a member of the group. Ends with the connection, which can be used again, and the answer.
+type Asking = Pin<Box<dyn Future<Output = (MemberClient, Result<Answer, RequestError>)> + Send>>;
+
+/// What the feed shares with the rest of this run.
+#[derive(Clone)]
+pub struct Feed {
+    publisher: Publisher,
+    feeder: Arc<Mutex<Feeder>>,
+    newer_registry: watch::Sender<Option<Heard>>,
+}
+
+impl Feed {
+    /// For a new run. Begins with the registry that this node was fed before, if its log has one.
+    pub fn begin(publisher: Publisher, store: &LogStore, clients: &MemberClients) -> Self {
+        if let Some(fed) = store.fed() {
+            if fed.registry.is_founded() {
+                let state = GroupState { registry: fed.registry, ..GroupState::default() };
+                publisher.set_fed(Decided { state, entry: fed.entry });
+            } else {
+                // The node joined the cluster and was stopped before it had the registry. It knows whom to
+                // ask.
+                clients.book.learn(fed.registry.nodes.values());
+            }
+        }
+        Self { publisher, feeder: Arc::default(), newer_registry: watch::Sender::new(None) }
+    }
+
+    /// Whether another node tells this one what the group decides.
+    pub fn is_fed(&self) -> bool {
+        self.publisher.is_fed()
+    }
+
+    /// Notes the version of another node's registry.
+    pub fn on_gossip(&self, node: NodeId, version: u64) {
+        if version > self.publisher.version() {
+            self.newer_registry.send_replace(Some((node, version)));
+        }
+    }
+
+    /// The answer to a node that has this; `None` while nothing is new for it. `leader` is the leader of
+    /// which this node has heard lately.
+    pub fn news_for(&self, having: &Having, leader: Option<NodeId>) -> Option<News> {
+        self.feeder.lock().news_for(having, &self.newest(leader))
+    }
+
+    /// The answer when nothing was new for a while.
+    pub fn no_news(&self, leader: Option<NodeId>) -> News {
+        self.feeder.lock().no_news(&self.newest(leader))
+    }
+
+    fn newest(&self, leader: Option<NodeId>) -> Decided {
+        let mut newest = self.publisher.newest();
+        newest.state.leader = leader;
+        newest
+    }
+}
+
+/// Asks for news whenever this node needs them.
+pub async fn follow(feed: Feed, clients: MemberClients, leader_watch: LeaderWatch, settings: Settings) {
+    let me = clients.identity.node;
+    let mut node = FedNode::new(me, settings, raft_id(me));
+    let mut state = feed.publisher.watch();
+    let mut newer_registry = feed.newer_registry.subscribe();
+    let mut asking: Option<(NodeId, Asking)> = None;
+    let mut idle: Option<(NodeId, MemberClient)> = None;
+    let mut was_fed = false;
+    loop {
+        state.borrow_and_update();
+        let newest = feed.publisher.newest();
+        let seeds = if newest.state.registry.is_founded() { Vec::new() } else { clients.book.nodes() };
+        let situation =
+            Situation { newest: &newest, version_of_raft: feed.publisher.version_of_raft(), seeds: &seeds };
+        let wait_ms = match node.next(platform::now_ms(), &situation) {
+            Next::Ask(target) => {
+                let question = Question::News(node.having(&newest.state.registry));
+                let known = idle.take().filter(|(node, _)| *node == target);
+                let mut client =
+                    known.map_or_else(|| clients.client_for(&RaftMember::new(target)), |(_, client)| client);
+                let within = Duration::from_millis(settings.feed_limit_ms());
+                let ask = async move {
+                    let answer = client.ask(question, within).await;
+                    (client, answer)
+                };
+                asking = Some((target, Box::pin(ask)));
+                continue;
+            }
+            Next::Await { ms } => ms,
+            Next::Rest { ms } => {
+                asking = None;
+                ms
+            }
+        };
+        let answered = async {
+            match &mut asking {
+                Some((target, ask)) => (*target, ask.await),
+                None => std::future::pending().await,
+            }
+        };
+        let (target, (client, answer)) = tokio::select! {
+            answered = answered => answered,
+            changed = state.changed() => match changed {
+                Ok(()) => continue,
+                Err(_) => return,
+            },
+            Ok(()) = newer_registry.changed() => {
+                if let Some((ahead, version)) = *newer_registry.borrow_and_update() {
+                    node.on_gossip(platform::now_ms(), ahead, version);
+                }
+                continue;
+            }
+            () = platform::sleep_ms(wait_ms) => continue,
+        };
+        asking = None;
+        match answer {
+            Ok(Answer::News(news)) => {
+                idle = Some((target, client));
+                let times_wrong = node.times_wrong();
+                if let Some(leader) = news.leader {
+                    leader_watch.note_message(Some(raft_id(leader)));
+                }
+                if let Some(decided) = node.on_news(target, &feed.publisher.newest(), *news) {
+                    feed.publisher.set_fed(decided);
+                }
+                if node.times_wrong() > times_wrong {
+                    tracing::error!(
+                        feeder = %target,
+                        "this node's registry differs from its feeder's of the same version: it takes the whole registry anew"
+                    );
+                }
+            }
+            Ok(Answer::NotFed) => node.on_refusal(platform::now_ms()),
+            Ok(_) => node.on_failure(platform::now_ms()),
+            Err(error) => {
+                tracing::debug!(%error, %target, "a member of the metadata group did not tell this node what is new");
+                node.on_failure(platform::now_ms());
+            }
+        }
+        let is_fed = feed.publisher.is_fed();
+        if is_fed && !was_fed {
+            tracing::info!(feeder = %target, "another node tells this one what the metadata group decides");
+        }
+        was_fed = is_fed;
+    }
+}
+
+/// Keeps on disk what this node was fed, as a place to start from, and for `holdfast cluster recover`.
+pub async fn keep(feed: Feed, store: LogStore) {
+    let mut state = feed.publisher.watch();
+    let mut kept = store.fed().map(|fed| fed.registry).unwrap_or_default();
+    loop {
+        state.borrow_and_update();
+        let Decided { state: GroupState { registry, .. }, entry } = feed.publisher.newest();
+        if feed.publisher.is_fed() && !Arc::ptr_eq(&registry, &kept) {
+            if let Err(error) = store.save_fed(&registry, entry).await {
+                if !feed.publisher.has_ended() {
+                    tracing::error!(%error, "this node cannot keep the cluster's registry on its disk any more");
+                }
+                return;
+            }
+            kept = registry;
+            continue;
+        }
+        if state.changed().await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! Decides for a node outside the metadata group which member of it to ask for news, and checks what it is
+//! told. The node asks one member, its feeder, again and again. The feeder answers as soon as something has
+//! changed. Gossip shows whether other nodes have a newer registry: a node that stays behind asks the node
+//! that has it, and changes its feeder.
+//!
+//! This module has no socket and no clock. A node in the group uses it, too, but asks no other node while
+//! Raft brings it everything.
+
+use std::sync::Arc;
+
+use holdfast_cluster::Registry;
+use holdfast_cluster::gossip::random::Random;
+use holdfast_cluster::registry::voters::GROUP_MEMBERS_MAX;
+use holdfast_ids::NodeId;
+
+use crate::messages::sync::{Having, News, digest};
+use crate::publisher::{Decided, GroupState};
+use crate::settings::Settings;
+
+/// A node is behind when another one has had a newer registry for this time. Its feeder should have told it
+/// within a few milliseconds.
+const BEHIND_MS: u64 = 200;
+/// Pause after a question that was not answered.
+const RETRY_MS: u64 = 100;
+/// While this node waits for no answer, it decides again after this time at the latest.
+const IDLE_MS: u64 = 60_000;
+
+/// What this node knows when it decides.
+pub struct Situation<'a> {
+    /// The newest decisions it has.
+    pub newest: &'a Decided,
+    /// The version of the registry that Raft has brought.
+    pub version_of_raft: u64,
+    /// Nodes whose addresses are known, for as long as there is no registry.
+    pub seeds: &'a [NodeId],
+}
+
+/// What to do next.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Next {
+    /// Ask this node for news. An earlier question is void.
+    Ask(NodeId),
+    /// Wait for the answer to the present question, for at most this time.
+    Await {
+        /// Milliseconds.
+        ms: u64,
+    },
+    /// Ask no node now. Decide again after this time at the latest.
+    Rest {
+        /// Milliseconds.
+        ms: u64,
+    },
+}
+
+/// A node with a newer registry than this one.
+#[derive(Clone, Copy, Debug)]
+struct Ahead {
+    node: NodeId,
+    version: u64,
+    since_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Asked {
+    node: NodeId,
+    at_ms: u64,
+    /// The node has something new for this one. No other node could tell it sooner.
+    has_news: bool,
+}
+
+/// One node's part as a receiver of news.
+pub struct FedNode {
+    me: NodeId,
+    settings: Settings,
+    random: Random,
+    started_ms: Option<u64>,
+    asked: Option<Asked>,
+    /// The node that answered last, if it is a member of the group.
+    feeder: Option<NodeId>,
+    /// The node that failed to answer last, or too late.
+    avoided: Option<NodeId>,
+    ahead: Option<Ahead>,
+    not_before_ms: u64,
+    /// This node's Raft brings nothing any more.
+    raft_has_stopped: bool,
+    /// What the last answer said about leader and voters.
+    told: Having,
+    /// The last answer did not lead to the registry that the feeder has. Everything is taken anew.
+    is_wrong: bool,
+    /// How often that happened.
+    times_wrong: u64,
+}
+
+impl FedNode {
+    /// For the node `me`. `seed` is for random numbers.
+    pub fn new(me: NodeId, settings: Settings, seed: u64) -> Self {
+        Self {
+            me,
+            settings,
+            random: Random::new(seed),
+            started_ms: None,
+            asked: None,
+            feeder: None,
+            avoided: None,
+            ahead: None,
+            not_before_ms: 0,
+            raft_has_stopped: false,
+            told: Having::default(),
+            is_wrong: false,
+            times_wrong: 0,
+        }
+    }
+
+    /// How often an answer did not lead to the registry that the feeder has.
+    pub fn times_wrong(&self) -> u64 {
+        self.times_wrong
+    }
+
+    /// Notes that `node` has a registry of this version, as its gossip says.
+    pub fn on_gossip(&mut self, now_ms: u64, node: NodeId, version: u64) {
+        self.ahead.get_or_insert(Ahead { node, version, since_ms: now_ms });
+    }
+
+    /// Decides what to do now.
+    pub fn next(&mut self, now_ms: u64, situation: &Situation<'_>) -> Next {
+        let started_ms = *self.started_ms.get_or_insert(now_ms);
+        let GroupState { registry, leader, has_stopped, .. } = &situation.newest.state;
+        self.raft_has_stopped = *has_stopped;
+        self.ahead = self.ahead.filter(|ahead| ahead.version > registry.version);
+        let is_due = |at_ms: u64| if now_ms >= at_ms { Ok(()) } else { Err(at_ms - now_ms) };
+        let needs_feed = if !registry.is_founded() {
+            // A small cluster's leader sends the registry through Raft by itself.
+            let is_large = situation.seeds.len() > GROUP_MEMBERS_MAX;
+            if is_large { Ok(()) } else { is_due(started_ms + BEHIND_MS) }
+        } else if !registry.is_in_group(self.me) || situation.version_of_raft < registry.version {
+            Ok(())
+        } else {
+            // The group may have removed this node while it was away.
+            let patience_ms = self.patience_ms();
+            self.ahead.map_or(Err(IDLE_MS), |ahead| is_due(ahead.since_ms + patience_ms))
+        };
+        if let Err(ms) = needs_feed {
+            (self.asked, self.feeder) = (None, None);
+            return Next::Rest { ms };
+        }
+        let late = self.ahead.filter(|ahead| now_ms >= ahead.since_ms + BEHIND_MS);
+        if let Some(asked) = self.asked {
+            let give_up_ms = asked.at_ms + self.settings.feed_limit_ms();
+            if now_ms < give_up_ms && (late.is_none() || asked.has_news) {
+                let behind_ms = self.ahead.map_or(give_up_ms, |ahead| ahead.since_ms + BEHIND_MS);
+                let until_ms = if asked.has_news { give_up_ms } else { give_up_ms.min(behind_ms) };
+                return Next::Await { ms: until_ms - now_ms };
+            }
+            self.give_up(asked);
+        } else if let Err(ms) = is_due(self.not_before_ms) {
+            return Next::Rest { ms };
+        }
+        let late = late.filter(|ahead| Some(ahead.node) != self.avoided);
+        let Some(node) =
+            late.map(|ahead| ahead.node).or(self.feeder).or_else(|| self.choose(situation, *leader))
+        else {
+            return Next::Rest { ms: BEHIND_MS };
+        };
+        self.asked = Some(Asked { node, at_ms: now_ms, has_news: late.is_some() || !registry.is_founded() });
+        Next::Ask(node)
+    }
+
+    /// What to tell the feeder about the registry that this node has.
+    pub fn having(&mut self, registry: &Registry) -> Having {
+        if self.is_wrong {
+            return Having { version: 0, ..self.told.clone() };
+        }
+        if self.told.version != registry.version {
+            // It came from Raft, or from the disk.
+            (self.told.version, self.told.digest) = (registry.version, digest(registry));
+        }
+        self.told.clone()
+    }
+
+    /// Takes in the answer of `node`. Returns what this node knows now.
+    pub fn on_news(&mut self, node: NodeId, newest: &Decided, news: News) -> Option<Decided> {
+        self.asked = None;
+        let News { delta, digest: wanted, entry, leader, voting } = news;
+        let mut now = newest.clone();
+        // An answer that arrives twice, or late, fits nowhere.
+        let is_whole = delta.as_ref().is_some_and(|delta| delta.since == 0);
+        let registry = delta.and_then(|delta| delta.apply_to(&newest.state.registry));
+        let is_older = |registry: &Registry| registry.version < newest.state.registry.version;
+        if let Some(registry) = registry.filter(|registry| !is_older(registry)) {
+            // What was taken as a whole is as good as the feeder's own, even if another version writes it in
+            // another way.
+            self.is_wrong = !is_whole && digest(&registry) != wanted;
+            if self.is_wrong {
+                self.times_wrong += 1;
+                return None;
+            }
+            (self.told.version, self.told.digest) = (registry.version, wanted);
+            (now.state.registry, now.entry) = (Arc::new(registry), entry);
+        }
+        self.feeder = now.state.registry.is_in_group(node).then_some(node);
+        self.avoided = None;
+        if leader.is_some() {
+            (self.told.leader, self.told.voting) = (leader, voting.clone());
+            now.state.leader = leader;
+            now.state.voting = Arc::new(voting);
+        }
+        Some(now)
+    }
+
+    /// Notes that the question failed.
+    pub fn on_failure(&mut self, now_ms: u64) {
+        if let Some(asked) = self.asked {
+            self.give_up(asked);
+        }
+        self.not_before_ms = now_ms + RETRY_MS + self.random.below(RETRY_MS as usize) as u64;
+    }
+
+    /// Notes that the asked node feeds no other node, because the leader sends the registry to all through
+    /// Raft.
+    pub fn on_refusal(&mut self, now_ms: u64) {
+        (self.asked, self.feeder, self.ahead) = (None, None, None);
+        self.not_before_ms = now_ms + self.patience_ms();
+    }
+
+    /// How long Raft gets to bring what other nodes have already.
+    fn patience_ms(&self) -> u64 {
+        if self.raft_has_stopped { BEHIND_MS } else { self.settings.patience_ms() }
+    }
+
+    fn give_up(&mut self, asked: Asked) {
+        (self.asked, self.feeder, self.avoided) = (None, None, Some(asked.node));
+        if self.ahead.is_some_and(|ahead| ahead.node == asked.node) {
+            self.ahead = None; // Gossip shows it again, perhaps with another node.
+        }
+    }
+
+    /// A random member of the group, if possible not its leader, which has enough to do.
+    fn choose(&mut self, situation: &Situation<'_>, leader: Option<NodeId>) -> Option<NodeId> {
+        let registry = &situation.newest.state.registry;
+        let members = registry.voters.iter().chain(registry.standbys.iter().flatten());
+        let others: Vec<NodeId> = match registry.is_founded() {
+            true => members.copied().filter(|node| *node != self.me).collect(),
+            false => situation.seeds.iter().copied().filter(|node| *node != self.me).collect(),
+        };
+        let is_better = |node: &NodeId| Some(*node) != leader && Some(*node) != self.avoided;
+        let better: Vec<NodeId> = others.iter().copied().filter(is_better).collect();
+        let from = if better.is_empty() { others } else { better };
+        from.get(self.random.below(from.len())).copied()
+    }
+}

@@ -1,0 +1,338 @@
+//! One run of Raft: from the time this node opens, founds or joins a group until it leaves the group or
+//! stops.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_cluster::membership::join::Target;
+use holdfast_cluster::{Change, Registry, StartClaim, Verdict};
+use holdfast_ids::{ClusterId, NodeId};
+use holdfast_net::links::address_book::AddressBook;
+use holdfast_net::platform;
+use holdfast_net::wire::hello::Identity;
+use openraft::error::{ClientWriteError, RaftError};
+use openraft::{LogId, Raft, Vote};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::elections::{self, LeaderWatch};
+use super::error::GroupError;
+use super::log_store::LogStore;
+use super::member_progress::MemberProgress;
+use super::network::MemberClients;
+use super::publisher::{GroupState, Publisher};
+use super::raft_state::{Metrics, leader_of, voting};
+use super::registry_sync::client::{self, Feed};
+use super::settings::{ENTRIES_AT_ONCE, Settings};
+use super::state_machine::StateMachine;
+use super::write_queue::WriteQueue;
+use super::{membership, rules};
+use crate::messages::{LoggedChange, LoggedOutcome, TypeConfig, raft_id};
+
+/// An election for a shard takes this many syncs: two for each of its two entries, and one of the winner.
+const ELECTION_SYNCS: u64 = 5;
+
+/// The outcome of a change that was given to this node's Raft.
+#[derive(Debug)]
+pub enum WriteOutcome {
+    /// The change is committed and applied, at this index.
+    Done(LoggedOutcome, u64),
+    /// This node does not lead. The change was not added to any log.
+    NotLeader,
+    /// The change may be committed, now or later.
+    Unknown(String),
+}
+
+/// A running Raft with its tasks.
+pub struct Run {
+    /// The cluster whose group this is.
+    pub cluster: ClusterId,
+    /// This node's identity for hellos.
+    pub identity: Identity,
+    /// The handle of openraft.
+    pub raft: Raft<TypeConfig>,
+    /// For requests to the other members.
+    pub clients: MemberClients,
+    /// When this node last heard from a leader.
+    pub leader_watch: LeaderWatch,
+    /// Raft's intervals and limits.
+    pub settings: Settings,
+    /// The group's log.
+    pub store: LogStore,
+    /// What this node tells nodes outside the group, or is told itself.
+    pub feed: Feed,
+    publisher: Publisher,
+    queue: WriteQueue,
+    /// When gossip last came from each node.
+    heard_ms: Mutex<BTreeMap<NodeId, u64>>,
+    /// Dropping this aborts the tasks.
+    _tasks: JoinSet<()>,
+}
+
+impl Run {
+    /// Starts Raft with the state in the store.
+    ///
+    /// # Errors
+    /// When the state cannot be read, or Raft does not start.
+    pub async fn start(
+        store: LogStore,
+        cluster: ClusterId,
+        identity: Identity,
+        book: AddressBook,
+        group_state: watch::Sender<GroupState>,
+        settings: Settings,
+    ) -> Result<Self, GroupError> {
+        let me = raft_id(identity.node);
+        membership::take_back_own_removal(&mut store.clone(), me).await.map_err(GroupError::raft)?;
+        let publisher = Publisher::begin(identity.node, group_state, book.clone());
+        let state_machine = StateMachine::new(store.clone(), publisher.clone()).map_err(GroupError::raft)?;
+        let config = settings.raft_config(cluster)?;
+        let disk = store.disk().clone();
+        let progress = MemberProgress::default();
+        let clients = MemberClients {
+            identity: identity.clone(),
+            book,
+            cluster,
+            settings,
+            disk: disk.clone(),
+            progress: progress.clone(),
+        };
+        let feed = Feed::begin(publisher.clone(), &store, &clients);
+        let raft = Raft::new(me, Arc::new(config), clients.clone(), store.clone(), state_machine)
+            .await
+            .map_err(GroupError::raft)?;
+        let mut tasks = JoinSet::new();
+        platform::spawn_in(&mut tasks, follow(raft.metrics(), publisher.clone()));
+        platform::spawn_in(
+            &mut tasks,
+            membership::follow(raft.clone(), publisher.clone(), progress, settings),
+        );
+        platform::spawn_in(
+            &mut tasks,
+            rules::follow(raft.clone(), publisher.watch(), clients.clone(), settings),
+        );
+        let leader_watch = LeaderWatch::now(disk);
+        platform::spawn_in(
+            &mut tasks,
+            elections::follow(raft.clone(), leader_watch.clone(), clients.clone(), settings),
+        );
+        platform::spawn_in(
+            &mut tasks,
+            client::follow(feed.clone(), clients.clone(), leader_watch.clone(), settings),
+        );
+        platform::spawn_in(&mut tasks, client::keep(feed.clone(), store.clone()));
+        Ok(Self {
+            cluster,
+            identity,
+            raft,
+            clients,
+            leader_watch,
+            settings,
+            store,
+            feed,
+            publisher,
+            queue: WriteQueue::default(),
+            heard_ms: Mutex::default(),
+            _tasks: tasks,
+        })
+    }
+
+    /// Whether the disk hangs. Raft waits for it and does nothing else, so its report of itself is outdated.
+    /// The other members hear nothing from it and soon elect another leader.
+    pub fn has_hanging_disk(&self) -> bool {
+        self.is_disk_late_by(self.settings.patience_ms())
+    }
+
+    /// Whether the write that is under way has taken this much longer than two syncs usually do.
+    pub fn is_disk_late_by(&self, ms: u64) -> bool {
+        let disk = self.store.disk();
+        disk.busy_ms() > ms + 2 * disk.sync_ms()
+    }
+
+    /// Time limit for finding a leader, and again for committing a change, ms.
+    pub fn commit_ms(&self) -> u64 {
+        self.settings.commit_ms(self.store.disk())
+    }
+
+    /// Notes how far a leader says that the log is committed. If this node lacks so many entries that they
+    /// may come in several requests, the registries between them are not published. They are history: their
+    /// addresses and starts would make this node refuse the very leader that it learns from.
+    pub fn note_committed(&self, committed: Option<LogId<u64>>) {
+        let own = self.raft.metrics().borrow().last_log_index.unwrap_or(0);
+        if let Some(committed) = committed.filter(|committed| committed.index > own + ENTRIES_AT_ONCE / 2) {
+            self.publisher.skip_until(committed.index);
+            self.store.skip_until(committed.index);
+        }
+    }
+
+    /// Notes gossip from a node.
+    pub fn note_heard(&self, node: NodeId) {
+        self.heard_ms.lock().insert(node, platform::now_ms());
+    }
+
+    /// Whether gossip from a node has stopped. The path to it may be cut, and then an attempt to connect
+    /// takes seconds.
+    pub fn has_fallen_silent(&self, node: NodeId) -> bool {
+        let heard_ms = self.heard_ms.lock().get(&node).copied();
+        heard_ms
+            .is_some_and(|heard_ms| platform::now_ms().saturating_sub(heard_ms) > self.settings.patience_ms())
+    }
+
+    /// The newest registry this node has.
+    pub fn registry(&self) -> Arc<Registry> {
+        self.publisher.watch().borrow().registry.clone()
+    }
+
+    /// Receives the group's decisions.
+    pub fn watch(&self) -> watch::Receiver<GroupState> {
+        self.publisher.watch()
+    }
+
+    /// Whether this node leads or has heard from a leader lately.
+    pub fn has_leader(&self) -> bool {
+        self.leader_watch.may_have_leader(&self.raft.metrics().borrow(), self.settings)
+    }
+
+    /// The node that leads the group. A node outside the group knows it from the member that feeds it.
+    pub fn leader(&self) -> Option<NodeId> {
+        match self.publisher.is_fed() {
+            true => self.publisher.newest().state.leader,
+            false => leader_of(&self.raft.metrics().borrow()),
+        }
+    }
+
+    /// Waits until this node's registry has the entry at this index, for at most this time. A node outside
+    /// the group is not told of an entry that had no effect.
+    pub async fn wait_for_entry(&self, index: u64, has_effect: bool, within: Duration) {
+        if !self.publisher.is_fed() {
+            self.wait(within, |metrics| metrics.last_applied.is_some_and(|last| last.index >= index)).await;
+            return;
+        }
+        if !has_effect {
+            return;
+        }
+        let mut state = self.publisher.watch();
+        let has_entry =
+            |_: &GroupState| self.publisher.newest().entry.is_some_and(|last| last.index >= index);
+        platform::within_ms(within.as_millis() as u64, state.wait_for(has_entry)).await;
+    }
+
+    /// Adds a change to the log if this node leads, and waits until it is committed and applied.
+    pub async fn write(&self, change: LoggedChange) -> WriteOutcome {
+        if !self.leader_watch.may_lead() {
+            return WriteOutcome::NotLeader;
+        }
+        if let Change::UpdateNode { node, address, incarnation, follows, .. } = &change.0
+            && *node != self.identity.node
+            && self.leader() == Some(self.identity.node)
+        {
+            // A member that does not hear the node may have passed this on for a copy of it.
+            let claim = StartClaim { incarnation: *incarnation, follows: follows.clone() };
+            let place = Target { ip: address.ip.clone(), bus_port: address.bus_port };
+            if matches!(
+                self.identity.starts.judge(*node, &claim, &place),
+                Verdict::Unclear | Verdict::Copy { .. }
+            ) {
+                let why = format!("ERR The leader of the metadata group hears node {node} elsewhere");
+                return WriteOutcome::Done(LoggedOutcome::Refused(why), 0);
+            }
+        }
+        let written = platform::within_ms(self.commit_ms(), self.write_in_turn(change)).await;
+        written.unwrap_or_else(|| WriteOutcome::Unknown("no majority of voters has stored it in time".into()))
+    }
+
+    async fn write_in_turn(&self, change: LoggedChange) -> WriteOutcome {
+        let (place, equal_one) = self.queue.enter(&change.0).await;
+        // The registry is as new as that entry, which was committed while this change waited.
+        if let Some(index) = equal_one
+            && let outcome @ (LoggedOutcome::Unchanged | LoggedOutcome::Refused(_)) =
+                Registry::clone(&self.registry()).apply(&change.0).into()
+        {
+            place.set_committed(index);
+            return WriteOutcome::Done(outcome, index);
+        }
+        if matches!(change.0, Change::SetVoters { .. } | Change::SetStandbys { .. }) {
+            self.let_elections_go_first().await;
+        }
+        let _turn = self.queue.wait_for_turn(self.store.disk()).await;
+        let vote_before = self.raft.metrics().borrow().vote;
+        match self.raft.client_write(change).await {
+            Ok(done) => {
+                place.set_committed(done.log_id.index);
+                WriteOutcome::Done(done.data, done.log_id.index)
+            }
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
+                // Raft also answers this when this node had the change in its log, and the log of a newer
+                // leader has replaced it here. Another member may still have it, and commit it when it leads.
+                // No newer leader replaces anything without a new vote.
+                match self.has_vote(vote_before).await {
+                    true => WriteOutcome::NotLeader,
+                    false => WriteOutcome::Unknown("another node was elected leader meanwhile".into()),
+                }
+            }
+            Err(error) => WriteOutcome::Unknown(error.to_string()),
+        }
+    }
+
+    /// A master that dies often takes a vote with it. To pass that on takes five entries, and on a slow disk
+    /// the shard's clients would wait for them. An election that is stuck delays it only for a while.
+    async fn let_elections_go_first(&self) {
+        let disk = self.store.disk();
+        let until_ms = platform::now_ms() + ELECTION_SYNCS * disk.sync_ms();
+        while disk.is_slow() && platform::now_ms() < until_ms {
+            platform::sleep_ms(self.settings.heartbeat_ms()).await;
+            let is_electing = self.registry().shards.values().any(|register| register.pending.is_some());
+            if !is_electing && !self.queue.has(|change| matches!(change, Change::BeginElection { .. })) {
+                return;
+            }
+        }
+    }
+
+    /// Whether this is this node's newest vote. `false` if Raft does not say it in time.
+    async fn has_vote(&self, vote: Vote<u64>) -> bool {
+        let asking = self.raft.with_raft_state(|state| *state.vote_ref());
+        let newest = platform::within_ms(self.settings.append_ms(self.store.disk()), asking).await;
+        matches!(newest, Some(Ok(newest)) if newest == vote)
+    }
+
+    /// Waits until `is_so`, for at most this time. Returns whether it is.
+    pub async fn wait(&self, within: Duration, mut is_so: impl FnMut(&Metrics) -> bool) -> bool {
+        let mut metrics = self.raft.metrics();
+        let waiting = metrics.wait_for(|metrics| is_so(metrics) || metrics.running_state.is_err());
+        let in_time = platform::within_ms(within.as_millis() as u64, waiting).await;
+        in_time.is_some_and(|known| known.is_ok_and(|metrics| metrics.running_state.is_ok()))
+    }
+
+    /// Stops Raft, and takes back what it published.
+    pub async fn stop(&self) {
+        self.publisher.end();
+        if let Err(error) = self.raft.shutdown().await {
+            tracing::error!(%error, "the metadata group's Raft failed while it stopped");
+        }
+    }
+}
+
+/// Publishes the leader and the voters, and logs it when Raft has stopped by itself.
+async fn follow(mut metrics: watch::Receiver<Metrics>, publisher: Publisher) {
+    loop {
+        let (leader, voters, state) = {
+            let now = metrics.borrow_and_update();
+            (leader_of(&now), voting(&now), now.running_state.clone())
+        };
+        if let Err(error) = state {
+            publisher.set_stopped();
+            if !publisher.has_ended() {
+                tracing::error!(%error, "the metadata group's Raft has stopped on this node: another node gets its vote, and other members tell it what the group decides. Look at the disk, and restart the node");
+            }
+            return;
+        }
+        publisher.set_leader(leader);
+        publisher.set_voting(voters);
+        if metrics.changed().await.is_err() {
+            publisher.set_leader(None);
+            return;
+        }
+    }
+}

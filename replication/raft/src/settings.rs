@@ -1,0 +1,152 @@
+//! Raft's intervals and limits. Those that include syncs grow with the time that this node's disk takes.
+
+use holdfast_ids::ClusterId;
+use openraft::{Config, SnapshotPolicy};
+
+use super::disk_time::DiskTime;
+use super::error::GroupError;
+use crate::messages::SNAPSHOT_CHUNK_BYTES;
+
+/// Time limit for a vote, and for a piece of a snapshot, ms. It is long, because neither is sent again.
+pub const LONG_REQUEST_MS: u64 = 20_000;
+/// On a slow disk the leader gives Raft this many changes at a time: it syncs one while the others sync one.
+pub const CHANGES_AT_ONCE: usize = 2;
+/// The leader sends nothing during this many syncs: those changes, one of the membership, and one that the
+/// member itself makes before it answers.
+const SILENT_SYNCS: u64 = CHANGES_AT_ONCE as u64 + 2;
+/// A change may wait for this many syncs: its own two, and those of the changes before it.
+const COMMIT_SYNCS: u64 = 8;
+/// Raft's own lease lasts this much longer than a heartbeat, ms.
+const RAFT_LEASE_MORE_MS: u64 = 50;
+/// At most this many entries are sent at once.
+pub const ENTRIES_AT_ONCE: u64 = 64;
+
+/// The settings that differ between deployments and tests.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// The cluster's node timeout. A new leader should be elected well before it has passed.
+    pub node_timeout_ms: u64,
+    /// Entries after which a new snapshot is made.
+    pub snapshot_after: u64,
+    /// Number of entries that are kept although a snapshot contains them, for members that are a little
+    /// behind.
+    pub keep: u64,
+}
+
+impl Settings {
+    /// The default settings for this node timeout.
+    pub fn new(node_timeout_ms: u64) -> Self {
+        Self { node_timeout_ms, snapshot_after: 4000, keep: 1000 }
+    }
+
+    /// Interval between the leader's heartbeats, ms.
+    pub fn heartbeat_ms(&self) -> u64 {
+        (self.node_timeout_ms / 12).clamp(50, 500)
+    }
+
+    /// A leader that hears from no majority gives up the lead after this time, ms. It is also the time limit
+    /// for small requests.
+    pub fn lease_ms(&self) -> u64 {
+        (self.node_timeout_ms / 5).clamp(200, 2500)
+    }
+
+    /// How long a member keeps to a leader after its last message, ms, unless the leader's process is known
+    /// to have ended. A member stands for election only when a majority has not heard from a leader for that
+    /// long either (`elections.rs`). In all, a new leader is elected within about half the node timeout.
+    pub fn patience_ms(&self) -> u64 {
+        self.lease_ms() * 3 / 2
+    }
+
+    /// After a leader fell silent, members stand for election one after the other, each this much later than
+    /// the one before it, ms.
+    pub fn turn_ms(&self) -> u64 {
+        (self.node_timeout_ms / 50).clamp(10, 150)
+    }
+
+    /// How long after a leader's last message Raft's members vote for no other one, ms: a little more than a
+    /// heartbeat, the shortest time that openraft accepts. How long members really keep to a leader is
+    /// decided by [`Self::patience_ms`].
+    pub fn raft_lease_ms(&self) -> u64 {
+        self.heartbeat_ms() + RAFT_LEASE_MORE_MS
+    }
+
+    /// A member of the group that feeds a node answers it at least this often, ms. So the node hears of a
+    /// leader often enough.
+    pub fn feed_pause_ms(&self) -> u64 {
+        self.lease_ms()
+    }
+
+    /// A node that is fed gives a question up after this time, ms.
+    pub fn feed_limit_ms(&self) -> u64 {
+        2 * self.feed_pause_ms()
+    }
+
+    /// What a slow disk adds to the time for which a leader may be silent, ms.
+    pub fn slow_silence_ms(disk: &DiskTime) -> u64 {
+        SILENT_SYNCS * disk.sync_ms()
+    }
+
+    /// Time limit for a member's answer to entries or to a heartbeat, ms. A member whose disk is slower than
+    /// that is asked again, and has the entries by then.
+    pub fn append_ms(&self, disk: &DiskTime) -> u64 {
+        self.lease_ms() + 2 * disk.sync_ms()
+    }
+
+    /// Time limit for connecting to a member, with the hello, ms.
+    pub fn connect_ms(&self) -> u64 {
+        self.node_timeout_ms.max(2000)
+    }
+
+    /// Time limit for finding a leader, and again for committing a change, ms.
+    pub fn commit_ms(&self, disk: &DiskTime) -> u64 {
+        self.node_timeout_ms.max(1000) + COMMIT_SYNCS * disk.sync_ms()
+    }
+
+    /// The same settings for openraft.
+    ///
+    /// # Errors
+    /// Never in practice: the values fit each other.
+    pub fn raft_config(&self, cluster: ClusterId) -> Result<Config, GroupError> {
+        Config {
+            cluster_name: cluster.to_string(),
+            heartbeat_interval: self.heartbeat_ms(),
+            election_timeout_min: self.heartbeat_ms() + 1,
+            election_timeout_max: self.raft_lease_ms(),
+            install_snapshot_timeout: LONG_REQUEST_MS,
+            max_payload_entries: ENTRIES_AT_ONCE,
+            replication_lag_threshold: self.keep,
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_after),
+            snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
+            max_in_snapshot_log_to_keep: self.keep,
+            // `elections.rs` starts the elections.
+            enable_elect: false,
+            ..Config::default()
+        }
+        .validate()
+        .map_err(GroupError::raft)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_leader_is_elected_well_before_the_node_timeout_has_passed() {
+        for node_timeout_ms in [1, 100, 500, 1000, 2000, 5000, 15_000, 60_000, 10_000_000] {
+            let settings = Settings::new(node_timeout_ms);
+            let config = settings.raft_config(ClusterId::default()).unwrap();
+            let earliest = settings.patience_ms();
+            assert!(config.heartbeat_interval * 3 <= earliest, "{node_timeout_ms}: {earliest}");
+            // A silent leader is noticed at least twice per heartbeat. Raft acts at its ticks, which are one
+            // and a half heartbeats apart.
+            let latest = earliest + config.heartbeat_interval * 2;
+            assert!(
+                config.election_timeout_max * 2 <= latest,
+                "{node_timeout_ms}: Raft's own times have passed by then"
+            );
+            assert!(latest <= (node_timeout_ms / 2).max(450), "{node_timeout_ms}: {latest}");
+            assert!(settings.feed_pause_ms() < earliest, "a fed node hears of the leader in time");
+        }
+    }
+}

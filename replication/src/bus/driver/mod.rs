@@ -1,0 +1,460 @@
+//! Feeds the cluster core with what happens, and carries out its orders. The driver owns the sockets and the
+//! clock. Who may lead, who is in sync and who may leave is judged by the core alone. Unasked the driver only
+//! stops this node: when the registry names another master, and on a member's verdict about its directory
+//! (`own_start.rs`). Its duties are listed in the documentation of [`holdfast_cluster`].
+
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use holdfast_cluster::WriteAck;
+use holdfast_cluster::gossip::message::Whereabouts;
+use holdfast_cluster::gossip::view::View;
+use holdfast_cluster::interface::actions::{Done, Job};
+use holdfast_cluster::interface::{Destination, GroupPart, Input, Outputs};
+use holdfast_cluster::machine::Cluster;
+use holdfast_cluster::membership::join::Target;
+use holdfast_cluster::registry::Registry;
+use holdfast_cluster::registry::change::{Change, Outcome};
+use holdfast_ids::{Incarnation, NodeId};
+use holdfast_net::links::address_book::AddressBook;
+use holdfast_net::links::{ConnectionEvent, Links, SharedIdentity};
+use holdfast_net::platform;
+use holdfast_net::platform::sabotage::{self, Switch};
+use holdfast_net::wire::frame::FrameKind;
+use holdfast_net::wire::secrets::SharedSecrets;
+use holdfast_raft::{GroupState, MetadataGroup};
+use holdfast_storage::store::Store;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::config::{BusConfig, FollowUsers};
+use super::remembered_logs::RememberedLogs;
+use super::services::Services;
+use crate::repair::source::members_to_ask;
+use crate::requests::{Askers, Request, RequestReceiver};
+use crate::status::Status;
+use crate::stream::role::{RoleDone, RoleOrder};
+use crate::stream::shard_stream::ShardStream;
+
+/// Opens the node's part in its cluster, and connects all parts.
+mod open;
+/// Requests of the server and of other nodes' moves of slots.
+mod on_request;
+/// Carries out the core's orders.
+mod orders;
+/// Finds members that are not where the registry has them.
+mod addresses;
+/// What this node does when it is not taken for the node whose directory it has.
+mod own_start;
+/// Makes, fetches and keeps the key of a cluster without `cluster-secret`.
+mod member_key;
+/// How this node joins another cluster, or founds one of its own.
+mod membership;
+/// A lone node's first start as a member.
+mod grow;
+
+/// Interval at which the core gets the time and the log's positions.
+const TICK_MS: u64 = 100;
+/// Interval of less urgent work.
+const SLOW_TICK_MS: u64 = 1000;
+/// The bus's thread is this late only when the whole process, or the machine, stood still.
+const STOOD_STILL_MS: u64 = 2000;
+
+/// A host name and bus port that are looked up because this node may be there. `None`: any member may be.
+type WantedHost = (Option<NodeId>, String, u16);
+
+/// The host names that are looked up.
+#[derive(Default)]
+struct LookUps {
+    under_way: BTreeSet<WantedHost>,
+    /// Names are looked up again at this time, if that is still needed.
+    next_ms: u64,
+}
+
+/// The result of a task that the driver started.
+enum TaskResult {
+    /// Work that the core has ordered.
+    Done(Job, Done),
+    /// The addresses of a host where members may be.
+    LookedUp(WantedHost, io::Result<Vec<SocketAddr>>),
+}
+
+/// The bus of one node.
+pub struct Driver {
+    config: BusConfig,
+    me: SharedIdentity,
+    secrets: SharedSecrets,
+    store: Arc<Store>,
+    cluster: Cluster,
+    status: Arc<Status>,
+    group: MetadataGroup,
+    group_state: watch::Receiver<GroupState>,
+    book: AddressBook,
+    links: Links,
+    connection_events: mpsc::Receiver<ConnectionEvent>,
+    requests: RequestReceiver,
+    askers: Askers,
+    /// What copies the shard's log.
+    stream: ShardStream,
+    /// Reports of the task that makes this node master or replica.
+    done: mpsc::UnboundedReceiver<RoleDone>,
+    services: Services,
+    follow_users: FollowUsers,
+    task_results: mpsc::UnboundedReceiver<TaskResult>,
+    result_sender: mpsc::UnboundedSender<TaskResult>,
+    /// What is sent here is stored for the next start.
+    remembered_logs: watch::Sender<RememberedLogs>,
+    /// The data directory notes, or is about to, that this start is recorded.
+    is_start_noted: bool,
+    /// The starts that this directory's data are from, after it was found to be older than a later start.
+    starts_of_data: Vec<Incarnation>,
+    look_ups: LookUps,
+    last_slow_tick_ms: u64,
+    /// A hundred milliseconds after the last tick at the latest; earlier when the core asks for it.
+    next_tick_ms: u64,
+}
+
+/// The registry as the cluster core gets it.
+fn as_the_core_sees(registry: Arc<Registry>) -> Arc<Registry> {
+    if !sabotage::is_on(Switch::PromotionOutsideInSyncSet) {
+        return registry;
+    }
+    let mut registry = Registry::clone(&registry);
+    registry.shards.values_mut().for_each(|register| register.write_ack = WriteAck::Local);
+    Arc::new(registry)
+}
+
+impl Driver {
+    /// Runs until the node stops.
+    pub async fn run(mut self) {
+        loop {
+            let wait_ms = self.next_tick_ms.saturating_sub(platform::now_ms());
+            let member = self.stream.member.clone();
+            tokio::select! {
+                () = platform::sleep_ms(wait_ms) => self.tick().await,
+                Some(event) = self.connection_events.recv() => self.on_connection_event(event).await,
+                Ok(()) = self.group_state.changed() => self.on_group_state().await,
+                Some(done) = self.done.recv() => self.on_done(done).await,
+                () = member.changed.notified() => self.feed_positions().await,
+                Some(result) = self.task_results.recv() => self.on_task_result(result).await,
+                request = self.requests.recv() => {
+                    let Some((request, answer)) = request else { break };
+                    if let Request::Stop = request {
+                        self.stop().await;
+                        answer.send(Ok(Outcome::Done)).ok();
+                        return;
+                    }
+                    self.on_request(request, answer).await;
+                }
+            }
+        }
+        self.stop().await;
+    }
+
+    async fn stop(&mut self) {
+        let (done, is_done) = oneshot::channel();
+        if self.stream.orders.send(RoleOrder::Stop { done }).is_ok() {
+            is_done.await.ok();
+        }
+        self.group.stop().await;
+    }
+
+    // ---- inputs ----
+
+    async fn tick(&mut self) {
+        let now_ms = platform::now_ms();
+        let late_ms = now_ms.saturating_sub(self.next_tick_ms);
+        if self.next_tick_ms > 0 && late_ms >= STOOD_STILL_MS {
+            tracing::warn!(
+                ms = late_ms,
+                "this node stood still: it was paused, or its machine was busy with something else"
+            );
+        }
+        self.next_tick_ms = now_ms + TICK_MS;
+        self.group.note_shard_syncs(self.store.log().slow_sync_ms());
+        self.feed(Input::HoldsKeys(self.store.slots().key_count() > 0)).await;
+        self.feed_positions().await;
+        self.feed(Input::CanVote(self.can_vote())).await;
+        self.feed(Input::Group(self.group_part())).await;
+        self.feed(Input::Tick).await;
+        self.ask_nodes_in_doubt();
+        let now_ms = platform::now_ms();
+        if !self.cluster.is_copy() && now_ms.saturating_sub(self.last_slow_tick_ms) >= SLOW_TICK_MS {
+            self.last_slow_tick_ms = now_ms;
+            self.find_members(now_ms).await;
+            let registry = self.group_state.borrow().registry.clone();
+            let refused_members = self.links.refused_nodes(|node| registry.nodes.contains_key(&node));
+            self.status.set_links(self.links.list(), refused_members);
+            self.remember_logs();
+            self.stream.replicas.refresh();
+        }
+    }
+
+    /// Whether this node can use a vote. Raft waits for the disk, and a disk that hangs for the shard's log
+    /// hangs for Raft's, too, as soon as Raft writes.
+    fn can_vote(&self) -> bool {
+        let disk_hangs = self.group.has_hanging_disk() || self.stream.member.has_hanging_disk();
+        !disk_hangs && !self.group_state.borrow().has_stopped
+    }
+
+    fn group_part(&self) -> GroupPart {
+        match self.group.cluster() {
+            None => GroupPart::None,
+            Some(_) if self.group.has_leader() => GroupPart::HearsLeader,
+            Some(_) => GroupPart::Leaderless,
+        }
+    }
+
+    fn remember_logs(&self) {
+        // Before this start is recorded, the registry may be an old one, in which other masters are alone in
+        // sync.
+        if self.is_start_noted {
+            let logs = self.cluster.to_remember();
+            if *self.remembered_logs.borrow() != logs {
+                self.remembered_logs.send_replace(logs);
+            }
+        }
+    }
+
+    async fn feed_positions(&mut self) {
+        let mut positions = self.stream.member.positions(platform::now_ms());
+        positions.can_write &= !self.status.hangs() || sabotage::is_on(Switch::HangsIgnored);
+        self.feed(Input::Log(positions)).await;
+    }
+
+    async fn on_connection_event(&mut self, event: ConnectionEvent) {
+        match event {
+            ConnectionEvent::Received { message, from } => {
+                self.group.on_gossip(&message.header);
+                self.feed(Input::Received { message, from_ip: Some(from.ip().to_canonical().to_string()) })
+                    .await;
+            }
+            ConnectionEvent::Link { node, connected, local } => {
+                self.learn_own_address(local).await;
+                self.feed(Input::Link { node, connected }).await;
+            }
+            ConnectionEvent::Found { node, address } => self.hear(node, address),
+            ConnectionEvent::Refused { node } => {
+                self.group.note_ended(node);
+                self.feed(Input::ConnectionRefused(node)).await;
+            }
+            ConnectionEvent::LeftSilently { address } => {
+                let hears_leader = self.cluster.view().leader.is_some() && self.group.has_leader();
+                if !hears_leader && !self.cluster.is_copy() {
+                    self.links.look_at(address);
+                }
+            }
+            ConnectionEvent::NotTaken { verdict, start } => self.on_not_taken(start, verdict).await,
+            ConnectionEvent::Unreached { address, error } => {
+                let target = Target { ip: address.ip().to_string(), bus_port: address.port() };
+                let (why, is_final) = (error.to_string(), error.is_final());
+                self.feed(Input::Unreached { target, why, is_final }).await;
+            }
+            ConnectionEvent::Connected { kind: FrameKind::Metadata, connection, .. } => {
+                let group = self.group.clone();
+                platform::spawn(async move { group.serve(*connection).await });
+            }
+            ConnectionEvent::Connected { kind: FrameKind::LogStream, connection, from } => {
+                self.services
+                    .thread
+                    .enter(|| platform::spawn(self.stream.sender.clone().serve(*connection, from)));
+            }
+            ConnectionEvent::Connected { kind: FrameKind::Messages, connection, .. } => {
+                self.services.receive_messages(*connection);
+            }
+            ConnectionEvent::Connected {
+                kind: FrameKind::Commands | FrameKind::Figures | FrameKind::Clients,
+                connection,
+                ..
+            } => {
+                (self.services.accept_server)(*connection);
+            }
+            ConnectionEvent::Connected { kind: FrameKind::SlotTransfer, connection, .. } => {
+                self.services.receive_slots(*connection);
+            }
+            ConnectionEvent::Connected { kind, connection, from } => {
+                tracing::warn!(peer = %connection.peer, %from, ?kind, "this version does not know this kind of connection");
+            }
+        }
+    }
+
+    /// Without `cluster-announce-ip` a node announces the address that it has on the bus's connections.
+    async fn learn_own_address(&mut self, local: Option<SocketAddr>) {
+        let Some(local) = local else { return };
+        let ip = local.ip().to_canonical().to_string();
+        if self.config.announced.address.ip.is_empty() && self.cluster.myself().address.ip != ip {
+            let mut myself = self.cluster.myself().clone();
+            myself.address.ip = ip;
+            self.feed(Input::OwnRecord(myself)).await;
+        }
+    }
+
+    /// Tells the core what the metadata group has decided, if it does not know that yet.
+    async fn catch_up(&mut self) {
+        if self.group_state.has_changed().unwrap_or(false) {
+            self.on_group_state().await;
+        }
+    }
+
+    async fn on_group_state(&mut self) {
+        let GroupState { registry, leader, voting, .. } = self.group_state.borrow_and_update().clone();
+        self.status.set_voting(voting.clone());
+        // A node that joins a cluster knows nothing until the new cluster sends it the registry.
+        if registry.is_founded() {
+            let cluster = registry.cluster;
+            self.follow_registry(&registry);
+            // Whether this node may lead depends on them.
+            self.feed_positions().await;
+            self.feed(Input::Registry(as_the_core_sees(registry))).await;
+            if self.group.cluster() != Some(cluster) {
+                return; // It has left that cluster because of this registry.
+            }
+            self.feed(Input::Voting(voting)).await;
+            self.feed(Input::Leader(leader)).await;
+            self.feed(Input::CanVote(self.can_vote())).await;
+        }
+    }
+
+    fn follow_registry(&mut self, registry: &Registry) {
+        if !registry.is_founded() || self.cluster.is_copy() {
+            return;
+        }
+        self.book.follow(registry);
+        self.me.identity().starts.follow(registry, self.config.settings.node_timeout_ms);
+        self.note_recorded_start(registry);
+        self.links.keep_only(|node| registry.nodes.contains_key(&node));
+        let me = self.me.identity().node;
+        if let Some((_, register)) = registry.shard_of(me) {
+            if register.master != me {
+                self.stream.replicas.lose_mastership();
+            }
+            let others = register.members().filter(|member| *member != me).collect();
+            self.stream.replicas.set_members(others, register);
+            self.stream.byte_source.set_others(members_to_ask(register, me));
+        }
+    }
+
+    async fn on_done(&mut self, done: RoleDone) {
+        match done {
+            RoleDone::Settled => self.feed_positions().await,
+            RoleDone::Paused { epoch, end } => self.feed(Input::WritesPaused { epoch, end }).await,
+        }
+    }
+
+    async fn on_task_result(&mut self, result: TaskResult) {
+        match result {
+            TaskResult::Done(job, done) => {
+                // So that a client finds its change in force when it gets its answer.
+                self.catch_up().await;
+                self.feed(Input::Done(job, done)).await;
+            }
+            TaskResult::LookedUp(wanted, found) => self.on_looked_up(&wanted, found),
+        }
+    }
+
+    // ---- outputs ----
+
+    /// Gives the core an input, and then the results of those orders that are carried out at once.
+    async fn feed(&mut self, input: Input) {
+        let mut results = VecDeque::new();
+        let mut next = Some(input);
+        while let Some(input) = next {
+            self.step(input, &mut results).await;
+            next = results.pop_front();
+        }
+    }
+
+    async fn step(&mut self, input: Input, results: &mut VecDeque<Input>) {
+        let out = self.cluster.step(platform::now_ms(), input);
+        let Outputs {
+            view,
+            events,
+            orders,
+            propose,
+            reconnect,
+            found,
+            send,
+            answers,
+            lease_until_ms,
+            users_known_until_ms,
+            is_cut_off,
+            wake_at_ms,
+        } = out;
+        self.group.set_cut_off(is_cut_off);
+        self.next_tick_ms = self.next_tick_ms.min(wake_at_ms);
+        self.status.set_lease_until(lease_until_ms);
+        if let Some(view) = view {
+            self.publish(view);
+        }
+        // After the view, because it holds for the users in that.
+        self.status.users_known_until_ms.store(users_known_until_ms, Ordering::Release);
+        // Before its start is recorded this node may lack a change of the users that was made while it was
+        // down. It would tell the member key to whom they keep out.
+        self.secrets.rely_on_users_until(if self.is_start_noted { users_known_until_ms } else { 0 });
+        for event in events {
+            match event.is_warning() {
+                true => tracing::warn!("{event}"),
+                false => tracing::info!("{event}"),
+            }
+            self.status.note_event(event);
+        }
+        for order in orders {
+            results.extend(self.carry_out(order).await);
+        }
+        for change in propose {
+            self.propose_for_core(change);
+        }
+        for node in reconnect {
+            self.links.drop_link(node);
+            if let Some(place) = self.book.bus_of(node) {
+                self.book.note_failure(node, place);
+            }
+        }
+        for Whereabouts { node, ip, bus_port } in found {
+            match ip.parse() {
+                Ok(ip) => self.hear(node, SocketAddr::new(ip, bus_port)),
+                Err(_) => tracing::debug!(%node, ip, "no address"),
+            }
+        }
+        for holdfast_cluster::Send { to, message } in send {
+            match to {
+                Destination::Node(node) => {
+                    if let Some(address) = self.book.bus_of(node) {
+                        self.links.send_to_node(node, address, message);
+                    }
+                }
+                Destination::Address(Target { ip, bus_port }) => match ip.parse() {
+                    Ok(ip) => self.links.send_to_address(SocketAddr::new(ip, bus_port), message),
+                    Err(_) => tracing::debug!(ip, "no address"),
+                },
+            }
+        }
+        for (ticket, answer) in answers {
+            self.askers.answer(ticket, answer);
+        }
+    }
+
+    fn publish(&self, view: Arc<View>) {
+        (self.config.on_view)(&view);
+        (self.follow_users)(&view.registry.users);
+        let reports = view.nodes.iter().map(|node| (node.record.id, node.liveness.failure_reports));
+        self.status.set_failure_reports(reports.collect());
+        self.status.publish(view);
+    }
+
+    /// Proposes a change for the core. A refusal means that another node was faster. The core proposes again
+    /// what is still needed.
+    fn propose_for_core(&self, change: Change) {
+        let group = self.group.clone();
+        platform::spawn(async move {
+            if let Err(error) = group.propose(change.clone()).await {
+                tracing::debug!(?change, %error, "a change that this node proposed was not made");
+            }
+        });
+    }
+}
+
+#[cfg(all(test, not(feature = "simulation")))]
+mod tests;

@@ -1,0 +1,182 @@
+//! On a node that does not own the slots: asks their master to move them to another one.
+
+use std::sync::Arc;
+
+use holdfast_cluster::registry::change::Outcome;
+use holdfast_cluster::slots::migration_queue::SlotRequest;
+use holdfast_ids::{NodeId, SlotId, SlotRange};
+use holdfast_net::links::connect::{BusConnection, connect};
+use holdfast_net::links::peer_error::{PeerError, next_body};
+use holdfast_net::platform;
+use holdfast_net::wire::frame::FrameKind;
+use holdfast_net::wire::slot_migration::Message;
+use parking_lot::Mutex;
+
+use super::context::MoveContext;
+use crate::requests::RequestFailure;
+use crate::status::moves::{MoveName, MoveRequest, MoveStage, SlotMove};
+
+/// This node learns of a decision at most about this much later than the other nodes.
+const DECISION_DELAY_MS_MAX: u64 = 2000;
+
+/// Moves slots to `to`, whichever master has them. The returned future ends when they have moved and this
+/// node knows it. A move to this node is listed before this returns, so that the client that ordered it can
+/// look at it and cancel it.
+///
+/// # Errors
+/// The future's, when the slots have not moved.
+pub fn ask_owner(
+    context: Arc<MoveContext>,
+    request: MoveRequest,
+) -> impl Future<Output = Result<(), RequestFailure>> {
+    let MoveRequest { name, slots, to } = request;
+    let registry = context.registry();
+    let owner = slots.first().and_then(|range| registry.slots.owner(range.first));
+    let master = owner.and_then(|shard| registry.shards.get(&shard)).map(|register| register.master);
+    if to == context.me.identity().node
+        && let Some(master) = master.filter(|master| *master != to)
+    {
+        context.status.moves.add(SlotMove::new(name, false, slots.clone(), master, to));
+    }
+    async move {
+        let done = move_slots(&context, name, slots, to).await;
+        match &done {
+            Ok(()) => context.status.moves.set_stage(name, MoveStage::Success, ""),
+            Err(RequestFailure::Cancelled) => context.status.moves.set_stage(name, MoveStage::Cancelled, ""),
+            Err(failure) => context.status.moves.set_stage(name, MoveStage::Failed, &failure.to_string()),
+        }
+        done
+    }
+}
+
+async fn move_slots(
+    context: &MoveContext,
+    name: MoveName,
+    slots: Vec<SlotRange>,
+    to: NodeId,
+) -> Result<(), RequestFailure> {
+    let Some(master) = master_to_ask(context, &slots, to)? else { return Ok(()) };
+    let question = Message::Ask { name: name.to_vec(), slots: slots.clone(), to };
+    let answer = async { ask(context, &mut dial(context, master).await?, &question).await };
+    conclude(context, answer.await, slots[0].first, to).await.map(drop)
+}
+
+/// Passes orders for single slots to their masters. A tool gives thousands in a row, so the last connection
+/// is kept.
+#[derive(Default)]
+pub struct OwnerLine(Mutex<Option<BusConnection>>);
+
+impl OwnerLine {
+    /// As [`OrderKeeper::serve`](super::orders::OrderKeeper::serve), for a slot of another master.
+    ///
+    /// # Errors
+    /// The same, and when that master does not answer.
+    pub async fn order(
+        &self,
+        context: &MoveContext,
+        request: SlotRequest,
+    ) -> Result<Outcome, RequestFailure> {
+        let SlotRequest { slot, to, position } = request;
+        let Some(master) = master_to_ask(context, &SlotRange::fold([slot]), to)? else {
+            return Ok(Outcome::Done);
+        };
+        let question = Message::Order { slot: slot.number(), to, position };
+        conclude(context, self.ask(context, master, &question).await, slot, to).await
+    }
+
+    async fn ask(
+        &self,
+        context: &MoveContext,
+        master: NodeId,
+        question: &Message<'_>,
+    ) -> Result<Answer, PeerError> {
+        let kept = self.0.lock().take().filter(|kept| kept.peer == master);
+        if let Some(mut kept) = kept {
+            match ask(context, &mut kept, question).await {
+                // The master closes a connection that is idle. An order may be given twice.
+                Err(PeerError::Ended | PeerError::Frame(_) | PeerError::Silent(_)) => {}
+                answer => return answer.inspect(|_| *self.0.lock() = Some(kept)),
+            }
+        }
+        let mut new = dial(context, master).await?;
+        ask(context, &mut new, question).await.inspect(|_| *self.0.lock() = Some(new))
+    }
+}
+
+fn refused(why: &str) -> RequestFailure {
+    RequestFailure::Refused(format!("ERR {why}"))
+}
+
+/// The master that has the slots; `None` if they belong to the shard of `to` already.
+fn master_to_ask(
+    context: &MoveContext,
+    slots: &[SlotRange],
+    to: NodeId,
+) -> Result<Option<NodeId>, RequestFailure> {
+    let registry = context.registry();
+    let owner_of = |range: &SlotRange| registry.slots.owner(range.first);
+    let owner = slots.first().and_then(owner_of).ok_or_else(|| refused("the slots have no owner"))?;
+    let (target, _) = registry.shard_of(to).ok_or_else(|| refused(&format!("Unknown node {to}")))?;
+    if slots.iter().flat_map(|range| range.slots()).any(|slot| registry.slots.owner(slot) != Some(owner)) {
+        return Err(refused("the slots belong to several shards: move those of one at a time"));
+    }
+    let register = registry.shards.get(&owner);
+    let register = register.ok_or_else(|| refused("the slots' shard does not exist any more"))?;
+    Ok((owner != target).then_some(register.master))
+}
+
+enum Answer {
+    Moved,
+    Ordered,
+    Cancelled,
+}
+
+/// The result of the master's answer. If `slot` has moved to `to`, waits a little until this node knows it.
+async fn conclude(
+    context: &MoveContext,
+    answer: Result<Answer, PeerError>,
+    slot: SlotId,
+    to: NodeId,
+) -> Result<Outcome, RequestFailure> {
+    match answer {
+        Ok(Answer::Moved) => {}
+        Ok(Answer::Ordered) => return Ok(Outcome::Unchanged),
+        Ok(Answer::Cancelled) => return Err(RequestFailure::Cancelled),
+        Err(PeerError::Refused(reason)) => {
+            return Err(refused(reason.strip_prefix("ERR ").unwrap_or(&reason)));
+        }
+        Err(error) => return Err(refused(&format!("the slots' master cannot be asked: {error}"))),
+    }
+    let is_known = || {
+        let registry = context.registry();
+        registry.slots.owner(slot) == registry.shard_of(to).map(|(shard, _)| shard)
+    };
+    let began_ms = platform::now_ms();
+    while !is_known() && platform::now_ms().saturating_sub(began_ms) < DECISION_DELAY_MS_MAX {
+        platform::sleep_ms(1).await;
+    }
+    Ok(Outcome::Done)
+}
+
+async fn dial(context: &MoveContext, master: NodeId) -> Result<BusConnection, PeerError> {
+    let address = context.book.bus_of(master).ok_or(PeerError::UnknownAddress)?;
+    Ok(connect(&context.me.identity(), address, FrameKind::SlotTransfer, Some(master)).await?.0)
+}
+
+async fn ask(
+    context: &MoveContext,
+    connection: &mut BusConnection,
+    question: &Message<'_>,
+) -> Result<Answer, PeerError> {
+    connection.writer.send(&question.encode()?).await?;
+    loop {
+        match Message::decode(&next_body(&mut connection.reader, context.node_timeout_ms).await?)? {
+            Message::Waiting => {}
+            Message::Moved => return Ok(Answer::Moved),
+            Message::Ordered => return Ok(Answer::Ordered),
+            Message::Cancelled => return Ok(Answer::Cancelled),
+            Message::Refused { reason } => return Err(PeerError::Refused(reason)),
+            _ => return Err(PeerError::UnexpectedMessage("it is not the answer to the question")),
+        }
+    }
+}

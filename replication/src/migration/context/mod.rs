@@ -1,0 +1,308 @@
+//! What source and target of a move share: the registry, this node's mastership, proposals and their outcome,
+//! and the end of interrupted moves.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use holdfast_cluster::registry::Registry;
+use holdfast_cluster::registry::change::{Change, Expected, Outcome};
+use holdfast_cluster::slots::outcome::{MoveOutcome, move_outcome, voiding_change};
+use holdfast_ids::{Epoch, Lsn, NodeId, ShardId, SlotId, SlotRange};
+use holdfast_net::links::SharedIdentity;
+use holdfast_net::links::address_book::AddressBook;
+use holdfast_net::platform;
+use holdfast_raft::GroupState;
+use holdfast_storage::log::AppendError;
+use holdfast_storage::migration::missed::{LackingSlots, finish_missed_moves};
+use holdfast_storage::migration::{SlotOwner, TransferError, finish_old_moves};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+use crate::requests::{Request, RequestFailure, WeakRequests};
+use crate::status::Status;
+use crate::stream::member::ShardMember;
+use crate::stream::replicas::Replicas;
+use crate::stream::sender::Mastership;
+
+/// Pause between two checks of something that takes a moment.
+const LOOK_AGAIN_MS: u64 = 1;
+/// Pause between two attempts to make a proposal void, and to end an interrupted move.
+pub(super) const PAUSE_MS: u64 = 50;
+/// Waits at most this long for something that should happen soon. The other side waits for an answer for a
+/// node timeout.
+pub(super) const PATIENCE_MS: u64 = 3000;
+/// Pause between two checks while nothing has changed.
+const IDLE_MS: u64 = 60_000;
+/// Pause after old keys could not be set aside, because each try writes them all.
+const SET_ASIDE_AGAIN_MS: u64 = 10_000;
+
+/// For this time a decision of the metadata group shows that it works.
+const JUST_DECIDED_MS: u64 = 1000;
+
+/// A proposal of this node that the metadata group has decided.
+#[derive(Clone, Copy)]
+pub struct Decision {
+    asked_ms: u64,
+    answered_ms: u64,
+    leader: Option<NodeId>,
+}
+
+/// What moves of slots need from this node.
+pub struct MoveContext {
+    /// This node's identity for hellos.
+    pub me: SharedIdentity,
+    /// This node's data.
+    pub member: Arc<ShardMember>,
+    /// This node's replicas. They determine how far the log is committed. They also keep the log that a move
+    /// needs.
+    pub replicas: Arc<Replicas>,
+    /// Where the server sees the moves.
+    pub status: Arc<Status>,
+    /// The addresses of the other nodes.
+    pub book: AddressBook,
+    /// The shard that this node leads.
+    pub mastership: watch::Receiver<Option<Mastership>>,
+    /// What the metadata group has decided.
+    pub group_state: watch::Receiver<GroupState>,
+    /// The driver's queue of requests.
+    pub requests: WeakRequests,
+    /// `cluster-node-timeout`
+    pub node_timeout_ms: u64,
+    /// Slots that this node is moving away now. Their notes are not leftovers of an interrupted move.
+    pub leaving_slots: Mutex<BTreeSet<SlotId>>,
+    /// Notified when a move has ended, with or without success.
+    pub move_ended: Notify,
+    /// How often clients have cancelled all moves.
+    pub cancellations: watch::Sender<u64>,
+    /// The last proposal for a move; `None` until it is decided.
+    pub last_decision: Mutex<Option<Decision>>,
+}
+
+impl MoveContext {
+    /// The newest registry. It is not founded while this node has none.
+    pub fn registry(&self) -> Arc<Registry> {
+        self.group_state.borrow().registry.clone()
+    }
+
+    /// This node's shard with its register. `None` if this node does not lead it in this mastership, or an
+    /// election or handover is under way.
+    pub fn led_shard(&self, mastership: Mastership) -> Option<(ShardId, Expected)> {
+        let registry = self.registry();
+        let (shard, register) = registry.shard_of(self.me.identity().node)?;
+        let is_so = *self.mastership.borrow() == Some(mastership)
+            && mastership == Mastership { shard, epoch: register.epoch }
+            && register.master == self.me.identity().node
+            && register.pending.is_none();
+        is_so.then(|| (shard, register.expected()))
+    }
+
+    /// A node as people read it: its address, or its id if the address is not known.
+    pub fn name_of(&self, node: NodeId) -> String {
+        let registry = self.registry();
+        registry.nodes.get(&node).map_or_else(|| node.to_string(), |record| record.address.shown())
+    }
+
+    /// Proposes a change to the metadata group. Returns when this node's commands are routed by it.
+    pub async fn propose(&self, change: Change) -> Result<Outcome, RequestFailure> {
+        *self.last_decision.lock() = None;
+        let (asked_ms, leader) = (platform::now_ms(), self.group_state.borrow().leader);
+        let outcome = self.requests.send(Request::Core(holdfast_cluster::Ask::Change(change))).await?;
+        *self.last_decision.lock() = Some(Decision { asked_ms, answered_ms: platform::now_ms(), leader });
+        Ok(outcome)
+    }
+
+    /// Whether the metadata group has decided this node's last proposal within this time, a moment ago, and
+    /// under its present leader. Then [`Self::group_decides`] need not ask.
+    pub fn has_just_decided(&self, within_ms: u64) -> bool {
+        let last = *self.last_decision.lock();
+        last.is_some_and(|last| {
+            last.answered_ms.saturating_sub(last.asked_ms) <= within_ms
+                && platform::now_ms().saturating_sub(last.answered_ms) <= JUST_DECIDED_MS
+                && last.leader == self.group_state.borrow().leader
+        })
+    }
+
+    /// Whether the metadata group decides within this time what this node proposes. It does not while it has
+    /// no leader, or when this node does not reach the leader.
+    pub async fn group_decides(&self, within_ms: u64) -> bool {
+        // The cluster uses these rules already, so this changes nothing, however late it is decided.
+        let change = Change::BeginRules { rules: self.registry().rules };
+        matches!(platform::within_ms(within_ms, self.propose(change)).await, Some(Ok(_)))
+    }
+
+    /// Has the registry give the slots to the shard `to` with `change`. Returns when their owner is decided
+    /// and this node's commands are routed by it. `own` is as for [`Self::have_moved`].
+    ///
+    /// # Errors
+    /// When the slots have not moved, and `change` cannot move them any more.
+    pub async fn give_slots(
+        &self,
+        change: Change,
+        slots: &[SlotRange],
+        to: ShardId,
+        own: &(ShardId, Expected),
+    ) -> Result<(), RequestFailure> {
+        let answer = self.propose(change).await;
+        // Only the registry tells whether the slots have moved, whatever the answer is. A change can be made
+        // long before this node has the new registry: its disk may hang, or the node that feeds it. And what
+        // is refused may have been made by an earlier attempt.
+        let have_moved = self.have_moved(slots, to, own).await;
+        self.wait_for_routes().await;
+        // If the change was made, but another shard has the slots now, they have moved on.
+        if have_moved { Ok(()) } else { answer.map(drop) }
+    }
+
+    /// Whether the slots have moved to the shard `to`. Waits until no proposal can change the answer any
+    /// more. `own` is this node's shard with its register at the time when this node agreed to the move.
+    pub async fn have_moved(&self, slots: &[SlotRange], to: ShardId, own: &(ShardId, Expected)) -> bool {
+        loop {
+            let registry = self.registry();
+            let now = if registry.is_founded() {
+                move_outcome(&registry, slots, to, own)
+            } else {
+                MoveOutcome::Open
+            };
+            match now {
+                MoveOutcome::Done => return true,
+                MoveOutcome::Void => return false,
+                MoveOutcome::Open => {}
+            }
+            if let Some(change) = voiding_change(&registry, own.0)
+                && let Err(error) = self.propose(change).await
+            {
+                tracing::debug!(%error, "whether slots have moved is not known yet");
+            }
+            platform::sleep_ms(PAUSE_MS).await;
+        }
+    }
+
+    /// Waits until this node's commands are routed by the registry as it is now, or by a newer one.
+    pub async fn wait_for_routes(&self) {
+        let newest = self.registry();
+        let is_older = || {
+            let view = self.status.view();
+            view.registry.cluster == newest.cluster && view.registry.version < newest.version
+        };
+        while is_older() {
+            platform::sleep_ms(LOOK_AGAIN_MS).await;
+        }
+    }
+
+    /// Waits until the log is committed up to `lsn`. Returns `false` if this node does not lead any more.
+    pub async fn wait_until_committed(&self, lsn: Lsn, mastership: Mastership) -> bool {
+        let positions = self.member.store.log().positions();
+        while positions.committed_lsn() < lsn {
+            if *self.mastership.borrow() != Some(mastership) {
+                return false;
+            }
+            platform::within_ms(LOOK_AGAIN_MS, self.status.replicas_changed()).await;
+        }
+        true
+    }
+
+    /// Waits until the log is on this node's disk up to its end, whatever `appendfsync` is. The replicas'
+    /// disks are not waited for: after a power cut of all members no replica leads before it has asked this
+    /// node.
+    ///
+    /// # Errors
+    /// When the disk cannot be written.
+    pub async fn sync_log(&self) -> Result<(), AppendError> {
+        let log = self.member.store.log().clone();
+        platform::wait_for_simulated_disk(&log).await;
+        match platform::spawn_blocking(move || log.sync()).await {
+            Ok(synced) => synced.map(drop),
+            Err(error) => {
+                tracing::error!(%error, "syncing the log for a move of slots failed");
+                Err(AppendError::Ended)
+            }
+        }
+    }
+
+    /// Ends the moves that were interrupted, and those that an unclean failover has taken out of the log.
+    /// Returns the number of slots that the former have left empty.
+    fn finish_moves(&self) -> Result<usize, TransferError> {
+        let (store, registry) = (&self.member.store, self.registry());
+        let (emptied, shard) = (finish_old_moves(store, &|slot| self.owner_of(slot))?, store.shard_id());
+        let unclean_epoch =
+            registry.shards.get(&shard).map_or(Epoch::ZERO, |register| register.unclean_epoch);
+        if unclean_epoch > Epoch::ZERO {
+            let lost = LackingSlots::among(store, &registry.moved_in(shard)).not_received;
+            if unclean_epoch == store.log().epoch() && !lost.is_empty() {
+                tracing::warn!(
+                    slots = SlotRange::list(lost),
+                    "these slots have moved to this shard while this node was out of sync: the keys that they had are lost"
+                );
+            }
+            let slots = registry.moved(shard).filter(|slot| registry.has_moved_out(shard, *slot));
+            let missed =
+                finish_missed_moves(store, slots, &|slot| self.registry().has_moved_out(shard, slot))?;
+            if let Some((slots, file)) = missed {
+                tracing::warn!(
+                    slots = SlotRange::list(slots),
+                    file = %file.display(),
+                    "these slots have moved to other shards while this node was out of sync: its old keys of them are set aside"
+                );
+            }
+        }
+        Ok(emptied)
+    }
+
+    /// Ends interrupted moves, whenever this node begins to lead, a slot's owner changes, or a move has
+    /// ended.
+    pub async fn end_interrupted_moves(self: Arc<Self>) {
+        let (mut mastership, mut group_state) = (self.mastership.clone(), self.group_state.clone());
+        let mut seen = None;
+        let mut is_due = false;
+        loop {
+            let leads = *mastership.borrow_and_update();
+            let slots = group_state.borrow_and_update().registry.slots.clone();
+            let now = leads.map(|leads| (leads, slots));
+            is_due |= now != seen;
+            if is_due && now.is_some() {
+                let context = self.clone();
+                let work = move || context.finish_moves();
+                match platform::spawn_blocking(work).await {
+                    Ok(Ok(emptied)) => {
+                        is_due = false;
+                        if emptied > 0 {
+                            tracing::info!(
+                                slots = emptied,
+                                "keys of slots that belong to another shard were dropped"
+                            );
+                        }
+                    }
+                    Ok(Err(error @ TransferError::SetAside(_))) => {
+                        tracing::error!(%error, "these slots cannot move back here until there is space");
+                        platform::sleep_ms(SET_ASIDE_AGAIN_MS).await;
+                    }
+                    Ok(Err(error)) => {
+                        tracing::debug!(%error, "keys of slots that have moved are dropped later")
+                    }
+                    Err(error) => tracing::error!(%error, "ending moves of slots failed"),
+                }
+            }
+            seen = now;
+            let again_ms = if is_due && seen.is_some() { PAUSE_MS * 4 } else { IDLE_MS };
+            tokio::select! {
+                changed = mastership.changed() => if changed.is_err() { return },
+                changed = group_state.changed() => if changed.is_err() { return },
+                () = self.move_ended.notified() => is_due = true,
+                () = platform::sleep_ms(again_ms) => {}
+            }
+        }
+    }
+
+    /// The owner of a slot in the newest registry. Undecided while this node is moving the slot away.
+    pub fn owner_of(&self, slot: SlotId) -> SlotOwner {
+        let registry = self.registry();
+        match registry.slots.owner(slot) {
+            _ if !registry.is_founded() || self.leaving_slots.lock().contains(&slot) => SlotOwner::Undecided,
+            None => SlotOwner::NoShard,
+            Some(shard) if shard == self.member.store.shard_id() => SlotOwner::ThisShard,
+            Some(shard) => SlotOwner::Another(shard),
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -1,0 +1,273 @@
+//! At the source: takes orders for single slots, and moves all that have gathered in one move.
+//! [`holdfast_cluster::slots::migration_queue`] has the rules.
+//!
+//! An order is a note in its slot, committed before the client is answered. So the shard's next master, or
+//! this one after a restart, finds it and goes on. A move that fails is tried again, with the target shard's
+//! master of that moment.
+
+use std::sync::Arc;
+
+use holdfast_cluster::registry::change::Outcome;
+use holdfast_cluster::slots::migration_queue::{
+    Admission, NextStep, OrderError, SlotOrder, SlotOrders, SlotRequest,
+};
+use holdfast_ids::{Lsn, ShardId, SlotId, SlotRange};
+use holdfast_net::platform;
+use holdfast_storage::migration::{TransferError, delete_orders, note_order, noted_orders};
+use holdfast_storage::store::Store;
+use tokio::sync::{Mutex, MutexGuard, watch};
+
+use super::context::MoveContext;
+use super::source::{MoveQueue, SourceError};
+use crate::requests::RequestFailure;
+use crate::status::moves::{MoveName, MoveRequest, new_move_name};
+use crate::stream::sender::Mastership;
+
+/// A move begins when no order has come for this time.
+const QUIET_MS: u64 = 50;
+/// It also begins when orders have kept coming for this time.
+const GATHERING_MS_MAX: u64 = 500;
+/// The pause after a failed move. It doubles with each further failure.
+const RETRY_MS_MIN: u64 = 250;
+const RETRY_MS_MAX: u64 = 4000;
+
+/// Keeps the notes in the slots and [`Status::orders`](crate::status::Status::orders) equal, and carries the
+/// orders out.
+pub struct OrderKeeper {
+    context: Arc<MoveContext>,
+    queue: MoveQueue,
+    /// The mastership in which the notes were read. Locked while orders are added or removed.
+    read_in: Mutex<Option<Mastership>>,
+}
+
+/// The right to add and remove orders.
+struct Locked<'a> {
+    mastership: Mastership,
+    _guard: MutexGuard<'a, Option<Mastership>>,
+}
+
+fn refused(error: impl Into<SourceError>) -> RequestFailure {
+    RequestFailure::Refused(format!("ERR {}", error.into()))
+}
+
+fn not_taken(error: OrderError) -> RequestFailure {
+    RequestFailure::Refused(error.to_string())
+}
+
+fn no_longer_master() -> RequestFailure {
+    let text =
+        "ERR the slot's master does not lead its shard any more: CLUSTER NODES shows whether the slot moves";
+    RequestFailure::OutcomeUnknown(text.into())
+}
+
+impl OrderKeeper {
+    /// It has no orders until this node leads a shard.
+    pub fn new(context: Arc<MoveContext>, queue: MoveQueue) -> Self {
+        Self { context, queue, read_in: Mutex::new(None) }
+    }
+
+    fn orders(&self) -> &watch::Sender<SlotOrders> {
+        &self.context.status.orders
+    }
+
+    /// Serves a request for a slot of this node. Returns [`Outcome::Done`] if the slot has moved, and
+    /// [`Outcome::Unchanged`] if its order is committed.
+    ///
+    /// # Errors
+    /// When the request is refused, or a move has failed.
+    pub async fn serve(&self, request: SlotRequest) -> Result<Outcome, RequestFailure> {
+        let slot = request.slot;
+        let locked = self.lock().await?;
+        let (mastership, registry) = (locked.mastership, self.context.registry());
+        let mut admitted = Ok(Admission::MoveFirst);
+        self.orders().send_if_modified(|orders| {
+            admitted = orders.admit(&registry, mastership.shard, request);
+            false
+        });
+        let to = match admitted.map_err(not_taken)? {
+            Admission::Taken(to) => to,
+            Admission::Take(to) => self.take(&locked, slot, to).await.map(|()| to)?,
+            Admission::MoveFirst => {
+                drop(locked);
+                return self.move_first(mastership, request).await.map(|()| Outcome::Done);
+            }
+        };
+        drop(locked);
+        let answer = |orders: &SlotOrders| orders.answer(&self.context.registry(), slot, to);
+        self.wait_for(mastership, answer).await?.map_err(not_taken)?;
+        let has_moved = self.context.registry().slots.owner(slot) == Some(to);
+        Ok(if has_moved { Outcome::Done } else { Outcome::Unchanged })
+    }
+
+    async fn take(&self, locked: &Locked<'_>, slot: SlotId, to: ShardId) -> Result<(), RequestFailure> {
+        let (order, end) = self
+            .with_store(move |store| {
+                let bytes = store.slots().with(slot, |slot| slot.memory_bytes() as u64);
+                Ok((SlotOrder { to, bytes }, note_order(store, slot, to)?))
+            })
+            .await?;
+        self.wait_until_committed(locked, end).await?;
+        self.orders().send_modify(|orders| orders.add(slot, order));
+        Ok(())
+    }
+
+    /// Moves one slot, after those that were ordered before it: it may be the shard's last one.
+    async fn move_first(&self, mastership: Mastership, request: SlotRequest) -> Result<(), RequestFailure> {
+        let earlier: Vec<SlotId> = self.orders().borrow().all().keys().copied().collect();
+        let are_over = |orders: &SlotOrders| {
+            (orders.is_failing() || !earlier.iter().any(|slot| orders.all().contains_key(slot))).then_some(())
+        };
+        self.wait_for(mastership, are_over).await?;
+        let slots = SlotRange::fold([request.slot]);
+        self.queue.add(MoveRequest { name: new_move_name(), slots, to: request.to }).await
+    }
+
+    /// Deletes the orders of these slots, and returns when that is committed. A move that has begun goes on.
+    ///
+    /// # Errors
+    /// When this node does not lead its shard.
+    pub async fn withdraw(&self, slots: Vec<SlotId>) -> Result<(), RequestFailure> {
+        let locked = self.lock().await?;
+        let end = self.delete(&locked, slots).await?;
+        self.wait_until_committed(&locked, end).await
+    }
+
+    async fn delete(&self, _locked: &Locked<'_>, slots: Vec<SlotId>) -> Result<Lsn, RequestFailure> {
+        let noted = slots.clone();
+        let end = self.with_store(move |store| delete_orders(store, &noted)).await?;
+        self.orders().send_modify(|orders| orders.remove(&self.context.registry(), &slots));
+        Ok(end)
+    }
+
+    /// Carries out the orders whenever this node leads a shard, until the driver has stopped.
+    pub async fn run(self: Arc<Self>) {
+        let (mut mastership, mut orders) = (self.context.mastership.clone(), self.orders().subscribe());
+        // A move keeps its name when it is tried again, so that it is listed once.
+        let (mut name, mut retry_ms) = (None, RETRY_MS_MIN);
+        while mastership.has_changed().is_ok() {
+            mastership.mark_unchanged();
+            orders.mark_unchanged();
+            match self.step(&mut name).await {
+                Ok(true) => (name, retry_ms) = (None, RETRY_MS_MIN),
+                Ok(false) => {
+                    (name, retry_ms) = (None, RETRY_MS_MIN);
+                    tokio::select! {
+                        biased;
+                        _ = mastership.changed() => {}
+                        _ = orders.changed() => {}
+                    }
+                }
+                Err(failure) => {
+                    let why = failure.to_string().trim_start_matches("ERR ").to_owned();
+                    self.orders().send_modify(|orders| orders.note_move(Some(why)));
+                    let are_withdrawn = orders.wait_for(|orders| !orders.is_failing());
+                    platform::within_ms(retry_ms, async { are_withdrawn.await.is_ok() }).await;
+                    retry_ms = (2 * retry_ms).min(RETRY_MS_MAX);
+                }
+            }
+        }
+    }
+
+    /// Does the next step. Returns `false` if there is nothing to do.
+    async fn step(&self, name: &mut Option<MoveName>) -> Result<bool, RequestFailure> {
+        self.gather().await;
+        let Ok(locked) = self.lock().await else { return Ok(false) };
+        let (slots, to) = match self.next_step(&locked) {
+            NextStep::Wait => return Ok(false),
+            NextStep::Delete(slots) => return self.delete(&locked, slots).await.map(|_| true),
+            NextStep::Move { slots, to } => (slots, to),
+        };
+        // Listed under the lock: a client that has withdrawn the orders then finds the move, and cancels it.
+        let moved = self.queue.add(MoveRequest { name: *name.get_or_insert_with(new_move_name), slots, to });
+        drop(locked);
+        match moved.await {
+            Ok(()) => self.orders().send_modify(|orders| orders.note_move(None)),
+            // A client may have cancelled it at the target.
+            Err(RequestFailure::Cancelled) => {
+                let all = self.orders().borrow().all().keys().copied().collect();
+                self.withdraw(all).await?;
+            }
+            Err(failure) => return Err(failure),
+        }
+        // Clients may be waiting for this, so it comes before the next orders are gathered.
+        let locked = self.lock().await?;
+        if let NextStep::Delete(slots) = self.next_step(&locked) {
+            self.delete(&locked, slots).await?;
+        }
+        Ok(true)
+    }
+
+    fn next_step(&self, locked: &Locked<'_>) -> NextStep {
+        self.orders().borrow().next_step(&self.context.registry(), locked.mastership.shard)
+    }
+
+    /// Waits a little while orders keep coming: a move costs as much as dozens of orders.
+    async fn gather(&self) {
+        let (mut orders, began_ms) = (self.orders().subscribe(), platform::now_ms());
+        while orders.borrow_and_update().is_gathering()
+            && platform::now_ms().saturating_sub(began_ms) < GATHERING_MS_MAX
+        {
+            if platform::within_ms(QUIET_MS, orders.changed()).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Locks the orders. Reads them from the slots first if this node has begun to lead since.
+    async fn lock(&self) -> Result<Locked<'_>, RequestFailure> {
+        let mut guard = self.read_in.lock().await;
+        let mastership = *self.context.mastership.borrow();
+        if *guard != mastership {
+            let noted = match mastership {
+                Some(_) => self.with_store(|store| Ok(read_orders(store))).await?,
+                None => SlotOrders::default(),
+            };
+            self.orders().send_replace(noted);
+            *guard = mastership;
+        }
+        Ok(Locked { mastership: mastership.ok_or_else(|| refused(SourceError::NotMaster))?, _guard: guard })
+    }
+
+    /// Waits until `look` finds something in the orders, or the mastership ends.
+    async fn wait_for<T>(
+        &self,
+        mastership: Mastership,
+        look: impl Fn(&SlotOrders) -> Option<T>,
+    ) -> Result<T, RequestFailure> {
+        // The orders change when the mastership does: they are read again, or forgotten.
+        let mut orders = self.orders().subscribe();
+        loop {
+            let found = look(&orders.borrow_and_update());
+            if *self.context.mastership.borrow() != Some(mastership) {
+                return Err(no_longer_master());
+            }
+            if let Some(found) = found {
+                return Ok(found);
+            }
+            orders.changed().await.map_err(|_| no_longer_master())?;
+        }
+    }
+
+    async fn wait_until_committed(&self, locked: &Locked<'_>, lsn: Lsn) -> Result<(), RequestFailure> {
+        let is_committed = self.context.wait_until_committed(lsn, locked.mastership).await;
+        // Under another master the log may have other records up to this LSN.
+        let leads = *self.context.mastership.borrow() == Some(locked.mastership);
+        if is_committed && leads { Ok(()) } else { Err(no_longer_master()) }
+    }
+
+    /// Runs work that locks slots, on a thread that may wait.
+    async fn with_store<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Store) -> Result<T, TransferError> + Send + 'static,
+    ) -> Result<T, RequestFailure> {
+        let store = self.context.member.store.clone();
+        platform::spawn_blocking(move || work(&store)).await.map_err(refused)?.map_err(refused)
+    }
+}
+
+fn read_orders(store: &Store) -> SlotOrders {
+    let order = |(slot, to)| {
+        (slot, SlotOrder { to, bytes: store.slots().with(slot, |slot| slot.memory_bytes() as u64) })
+    };
+    SlotOrders::new(noted_orders(store).into_iter().map(order).collect())
+}

@@ -1,0 +1,624 @@
+//! The source's side of a move: slots of this shard go to the master of another one. Clients use them until
+//! the target has nearly everything. Then the slots are closed for some milliseconds, in which the last
+//! records are sent and the registry gives the slots to the target's shard. If anything fails before that,
+//! the slots stay here and are served.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use holdfast_cluster::registry::change::{Change, Expected};
+use holdfast_ids::{Lsn, NodeId, SLOT_COUNT, ShardId, SlotId, SlotRange};
+use holdfast_net::links::connect::{BusConnection, BusReader, BusWriter, connect};
+use holdfast_net::links::peer_error::{PeerError, next_body};
+use holdfast_net::platform;
+use holdfast_net::platform::sabotage::{self, Switch};
+use holdfast_net::wire::frame::FrameKind;
+use holdfast_net::wire::slot_migration::{Message, Record};
+use holdfast_storage::checkpoint::image_format::{ChunkHeader, Compression, ImageBuilder};
+use holdfast_storage::log::format::decode_record;
+use holdfast_storage::log::{Log, ReadError, RecordKind};
+use holdfast_storage::migration::{OutgoingSlots, TransferError};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::context::{MoveContext, PATIENCE_MS, PAUSE_MS};
+use crate::requests::RequestFailure;
+use crate::status::moves::{MoveName, MoveRequest, MoveStage, SlotMove};
+use crate::stream::sender::Mastership;
+
+/// Slots with about this many bytes of memory are moved together. The log since the beginning of their copy
+/// is kept.
+const PART_BYTES: usize = 1 << 30;
+/// Bytes of log that are read at once.
+const CHUNK_BYTES: usize = 256 << 10;
+/// At most this many pieces of a slot's image wait for the target to take them.
+const PIECES_AHEAD_MAX: usize = 2;
+/// The slots are closed when the target has answered a mark within this time, or as fast as it usually does,
+/// and at most this many bytes were written since: the rest is sent in a moment.
+const NEAR_MS: u64 = 10;
+const NEAR_BYTES: u64 = 256 << 10;
+/// On a long link more than that is always on its way. So the slots are also closed after this time of
+/// rounds, if at most `FAR_BYTES` are left.
+const ROUNDS_MS: u64 = 1000;
+/// After this many rounds with more left, the move is given up.
+const ROUNDS_MAX: u32 = 300;
+const FAR_BYTES: u64 = 8 << 20;
+/// Clients wait at most this long for the target's last answer, and two of its usual answers. Then the slots
+/// are served again, and the source tries once more. Each attempt waits this much longer than the one before.
+const CLOSED_MS: u64 = 50;
+/// Clients wait at most this long until the last records are sent. Then the slots are served again, and the
+/// move is given up.
+const SENDING_MS_MAX: u64 = 500;
+/// The slots are closed only when the metadata group has just decided something within this time. Each
+/// attempt waits this much longer than the one before.
+const DECISION_MS: u64 = 200;
+/// A decision gets the time of this many of the target's answers more: it needs a new connection to the
+/// leader, and two syncs.
+const DECISION_ANSWERS: u64 = 8;
+/// At most this many attempts to close the slots, with this pause between them.
+const CLOSINGS_MAX: u64 = 10;
+const CLOSING_PAUSE_MS: u64 = 200;
+
+/// A move that waits for its turn.
+struct QueuedMove {
+    request: MoveRequest,
+    /// How often clients had cancelled all moves before this one was queued.
+    cancelled_before: u64,
+    answer: oneshot::Sender<Result<(), RequestFailure>>,
+}
+
+/// The moves of slots away from this node. They are carried out one after the other.
+#[derive(Clone)]
+pub struct MoveQueue {
+    context: Arc<MoveContext>,
+    sender: mpsc::UnboundedSender<QueuedMove>,
+}
+
+impl MoveQueue {
+    /// Starts the task that carries out the moves.
+    pub fn start(context: Arc<MoveContext>) -> Self {
+        let (sender, queued) = mpsc::unbounded_channel();
+        let source =
+            MoveSource { context: context.clone(), cancellations: context.cancellations.subscribe() };
+        platform::spawn(source.run(queued));
+        Self { context, sender }
+    }
+
+    /// Queues and lists a move of slots of this node's shard. The returned future only waits for the result:
+    /// the slots have moved, or why they have not.
+    pub fn add(&self, request: MoveRequest) -> impl Future<Output = Result<(), RequestFailure>> + use<> {
+        let from = self.context.me.identity().node;
+        self.context.status.moves.add(SlotMove::new(
+            request.name,
+            true,
+            request.slots.clone(),
+            from,
+            request.to,
+        ));
+        let (answer, answered) = oneshot::channel();
+        let cancelled_before = *self.context.cancellations.borrow();
+        // If the task has ended, this fails, and `answered` ends with an error.
+        self.sender.send(QueuedMove { request, cancelled_before, answer }).ok();
+        let stopping = |_| Err(RequestFailure::OutcomeUnknown("ERR the node is stopping".into()));
+        async move { answered.await.unwrap_or_else(stopping) }
+    }
+}
+
+/// Why slots did not move.
+#[derive(Debug, thiserror::Error)]
+pub enum SourceError {
+    /// A client cancelled the move.
+    #[error("it was cancelled")]
+    Cancelled,
+    /// This node's shard does not own this slot.
+    #[error("this node is not the master of slot {0}")]
+    NotMine(SlotId),
+    /// Another node leads this shard, or an election is under way.
+    #[error("this node does not lead its shard any more")]
+    NotMaster,
+    /// The target is not a master.
+    #[error("node {0} is not a master of this cluster")]
+    NoMaster(NodeId),
+    /// The target could not be reached, refuses the slots, or does not answer as it should.
+    #[error(transparent)]
+    Peer(PeerError),
+    /// This node's slots cannot be moved now, or its log cannot be written.
+    #[error(transparent)]
+    Transfer(#[from] TransferError),
+    /// This node's log cannot be read.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// A record of this node's log is damaged.
+    #[error("the log is damaged at LSN {0}: the scrub repairs it")]
+    Damaged(Lsn),
+    /// The target did not take the last records in time.
+    #[error("the other master did not take the last records within {} ms", SENDING_MS_MAX)]
+    Stuck,
+    /// The target does not keep up with the writes to the slots.
+    #[error("clients write to the slots faster than the other master takes it")]
+    TooFast,
+    /// The metadata group did not change the slots' owner.
+    #[error("the metadata group did not hand the slots over: {0}")]
+    NotHandedOver(String),
+    /// A task failed.
+    #[error("a task failed: {0}")]
+    Task(#[from] tokio::task::JoinError),
+}
+
+holdfast_net::from_peer_errors!(SourceError);
+
+/// Carries out the queued moves.
+struct MoveSource {
+    context: Arc<MoveContext>,
+    cancellations: watch::Receiver<u64>,
+}
+
+/// A move of one part of an order's slots, with its connection.
+struct OutgoingMove<'a> {
+    context: &'a MoveContext,
+    mastership: Mastership,
+    ranges: &'a [SlotRange],
+    slots: &'a [SlotId],
+    to: (NodeId, ShardId),
+    reader: BusReader,
+    writer: BusWriter,
+    marks: u64,
+    /// The shortest time in which the target has answered a mark: the round trips, and its replicas' answers.
+    fastest_ms: Option<u64>,
+}
+
+impl MoveSource {
+    /// Carries out moves until the driver has stopped. A change of `cancellations` ends the moves that were
+    /// queued before it.
+    async fn run(mut self, mut queued: mpsc::UnboundedReceiver<QueuedMove>) {
+        while let Some(QueuedMove { request, cancelled_before, answer }) = queued.recv().await {
+            let MoveRequest { name, slots, to } = request;
+            let result = self.carry_out(name, &slots, to, cancelled_before).await;
+            let (stage, text) = match &result {
+                Ok(()) => (MoveStage::Success, String::new()),
+                Err(SourceError::Cancelled) => (MoveStage::Cancelled, String::new()),
+                Err(error) => (MoveStage::Failed, error.to_string()),
+            };
+            match &result {
+                Ok(()) => {
+                    tracing::info!(
+                        slots = slots_text(&slots),
+                        to = self.context.name_of(to),
+                        "slots have moved"
+                    )
+                }
+                Err(error) => {
+                    tracing::warn!(slots = slots_text(&slots), to = self.context.name_of(to), %error, "slots stay where they are");
+                }
+            }
+            self.context.status.moves.set_stage(name, stage, &text);
+            // The client that asked may have hung up.
+            let failure = |error| match error {
+                SourceError::Cancelled => RequestFailure::Cancelled,
+                error => RequestFailure::Refused(format!("ERR {error}")),
+            };
+            answer.send(result.map_err(failure)).ok();
+        }
+    }
+
+    async fn carry_out(
+        &mut self,
+        name: MoveName,
+        slots: &[SlotRange],
+        to: NodeId,
+        cancelled_before: u64,
+    ) -> Result<(), SourceError> {
+        let registry = self.context.registry();
+        let target = registry.shard_of(to).map(|(shard, _)| shard);
+        let is_there = |slot: &SlotId| target.is_some() && registry.slots.owner(*slot) == target;
+        let all = slots.iter().flat_map(|range| range.slots()).filter(|slot| !is_there(slot));
+        let all: Vec<SlotId> = all.collect();
+        for part in self.split_into_parts(&all) {
+            let mut cancellations = self.cancellations.clone();
+            if *cancellations.borrow_and_update() != cancelled_before {
+                return Err(SourceError::Cancelled);
+            }
+            self.move_part(name, part, to, cancellations).await?;
+        }
+        Ok(())
+    }
+
+    /// Divides slots into parts that are moved together.
+    fn split_into_parts<'s>(&self, mut slots: &'s [SlotId]) -> Vec<&'s [SlotId]> {
+        let store = &self.context.member.store;
+        let mut parts = Vec::new();
+        while !slots.is_empty() {
+            let mut bytes = 0;
+            let fits = |slot: &&SlotId| {
+                let is_first = bytes == 0;
+                bytes += store.slots().with(**slot, |slot| slot.memory_bytes()).max(1);
+                is_first || bytes <= PART_BYTES
+            };
+            let (part, rest) = slots.split_at(slots.iter().take_while(fits).count().max(1));
+            parts.push(part);
+            slots = rest;
+        }
+        parts
+    }
+
+    async fn move_part(
+        &self,
+        name: MoveName,
+        slots: &[SlotId],
+        to: NodeId,
+        cancellations: watch::Receiver<u64>,
+    ) -> Result<(), SourceError> {
+        let context = &*self.context;
+        let ranges = SlotRange::fold(slots.iter().copied());
+        let mastership = (*context.mastership.borrow()).ok_or(SourceError::NotMaster)?;
+        let registry = context.registry();
+        let target = registry.shard_of(to).filter(|(_, register)| register.master == to);
+        let shard = target.map(|(shard, _)| shard).ok_or(SourceError::NoMaster(to))?;
+        if shard == mastership.shard {
+            return Ok(());
+        }
+        if let Some(&other) = slots.iter().find(|slot| registry.slots.owner(**slot) != Some(mastership.shard))
+        {
+            return Err(SourceError::NotMine(other));
+        }
+        let address = context.book.bus_of(to).ok_or(SourceError::NoMaster(to))?;
+        context.status.moves.set_stage(name, MoveStage::Connecting, "");
+        let identity = context.me.identity();
+        let connected = connect(&identity, address, FrameKind::SlotTransfer, Some(to)).await?;
+        let BusConnection { reader, writer, .. } = connected.0;
+        let (ranges, to) = (&ranges[..], (to, shard));
+        let mut outgoing = OutgoingMove {
+            context,
+            mastership,
+            ranges,
+            slots,
+            to,
+            reader,
+            writer,
+            marks: 0,
+            fastest_ms: None,
+        };
+        let store = &context.member.store;
+        let bytes_of = |slot: &SlotId| store.slots().with(*slot, |slot| slot.memory_bytes() as u64);
+        let bytes = slots.iter().map(bytes_of).sum();
+        outgoing
+            .send(&Message::Offer { name: name.to_vec(), to: shard, slots: ranges.to_vec(), bytes })
+            .await?;
+        let Message::Accepted = Message::decode(&outgoing.receive().await?)? else {
+            return Err(PeerError::UnexpectedMessage("it neither accepts nor refuses the slots").into());
+        };
+        context.leaving_slots.lock().extend(slots);
+        let result = outgoing.run(name, cancellations).await;
+        if let Err(SourceError::Cancelled) = result {
+            // Tells the target, so that it shows the move as cancelled, too. If this fails, the target has
+            // already noticed that the move has ended.
+            outgoing.send(&Message::Cancelled).await.ok();
+        }
+        context.leaving_slots.lock().retain(|slot| !slots.contains(slot));
+        context.move_ended.notify_one();
+        result
+    }
+}
+
+impl OutgoingMove<'_> {
+    /// Marks the slots as moving, copies them, hands them over, and drops them here.
+    async fn run(&mut self, name: MoveName, cancellations: watch::Receiver<u64>) -> Result<(), SourceError> {
+        let (departure, noted_lsn) = self.begin().await?;
+        let departure = Arc::new(departure);
+        let result = self.copy_and_hand_over(name, &departure, noted_lsn, cancellations).await;
+        end(self.context, departure, self.mastership.shard, result.is_ok()).await?;
+        result
+    }
+
+    /// Notes in the slots that they are moving. If they have only just arrived here, waits a little for that
+    /// move to end.
+    async fn begin(&self) -> Result<(OutgoingSlots, Lsn), SourceError> {
+        let began_ms = platform::now_ms();
+        loop {
+            let (store, slots, to) = (self.context.member.store.clone(), self.slots.to_vec(), self.to.1);
+            match platform::spawn_blocking(move || OutgoingSlots::begin(&store, to, slots)).await? {
+                Err(TransferError::Busy(_)) if platform::now_ms().saturating_sub(began_ms) < PATIENCE_MS => {
+                    platform::sleep_ms(PAUSE_MS).await;
+                }
+                begun => return Ok(begun?),
+            }
+        }
+    }
+
+    /// Copies the slots and changes their owner. When this returns, the owner is decided, and this node's
+    /// commands are routed by it.
+    async fn copy_and_hand_over(
+        &mut self,
+        name: MoveName,
+        departure: &Arc<OutgoingSlots>,
+        noted_lsn: Lsn,
+        cancellations: watch::Receiver<u64>,
+    ) -> Result<(), SourceError> {
+        // The next master must know that the slots were moving, after a power cut too. Otherwise their keys
+        // would stay here for ever.
+        if !self.context.wait_until_committed(noted_lsn, self.mastership).await {
+            return Err(SourceError::NotMaster);
+        }
+        self.context.sync_log().await.map_err(TransferError::from)?;
+        let start_lsn = self.context.member.store.log().end().lsn;
+        let _kept = self.context.replicas.keep_log_from(start_lsn);
+        self.context.status.moves.set_stage(name, MoveStage::Copying, "");
+        self.send_images(&cancellations).await?;
+        self.context.status.moves.set_stage(name, MoveStage::CatchingUp, "");
+        let mut at = self.catch_up(start_lsn, &cancellations).await?;
+        let mut fastest_sync_ms = u64::MAX;
+        for closing in 1.. {
+            // Everything older must be on the target's disk before this node drops it.
+            let (asked, store) = (departure.clone(), self.context.member.store.clone());
+            let tokens = by_number(platform::spawn_blocking(move || asked.tokens(&store)).await?);
+            fastest_sync_ms =
+                fastest_sync_ms.min(self.send_mark(|number| Message::Near { number, tokens }).await?);
+            // One slow sync may be an exception.
+            let answer_ms = if closing == 1 { self.fastest_ms.unwrap_or(0) } else { fastest_sync_ms };
+            // The target waits for two node timeouts.
+            let slow_ms = (DECISION_ANSWERS * answer_ms).min(self.context.node_timeout_ms);
+            // Once the change of owner is proposed, clients wait until it is decided, however long that
+            // takes.
+            let group_decides = closing == 1 && self.context.has_just_decided(DECISION_MS + slow_ms)
+                || self.context.group_decides(DECISION_MS * closing + slow_ms).await;
+            at = self.catch_up(at, &cancellations).await?;
+            let handed_over = if group_decides {
+                self.context.status.moves.set_stage(name, MoveStage::HandingOver, "");
+                let (closing_departure, store) = (departure.clone(), self.context.member.store.clone());
+                match platform::spawn_blocking(move || closing_departure.close(&store)).await? {
+                    Ok((end, tokens)) => self.hand_over(&mut at, end, tokens, closing, &cancellations).await,
+                    Err(error) => Err(error.into()),
+                }
+            } else {
+                Err(SourceError::NotHandedOver("it decides nothing in time".to_owned()))
+            };
+            let Err(error) = handed_over else { break };
+            departure.open(&self.context.member.store);
+            let is_worth_it = matches!(
+                error,
+                SourceError::Peer(PeerError::Silent(_))
+                    | SourceError::NotHandedOver(_)
+                    | SourceError::Transfer(TransferError::InUse(_))
+            );
+            let registry = self.context.registry();
+            if let Some(&other) =
+                self.slots.iter().find(|slot| registry.slots.owner(**slot) != Some(self.mastership.shard))
+            {
+                return Err(SourceError::NotMine(other));
+            }
+            if !is_worth_it || closing == CLOSINGS_MAX {
+                return Err(error);
+            }
+            tracing::info!(%error, "slots could not be handed over yet; it is tried again");
+            platform::sleep_ms(CLOSING_PAUSE_MS).await;
+        }
+        Ok(())
+    }
+
+    /// Sends an image of each slot, each as of its own moment. The records since before the first image then
+    /// bring all slots to one state.
+    async fn send_images(&mut self, cancellations: &watch::Receiver<u64>) -> Result<(), SourceError> {
+        let mut builder = ImageBuilder::new(Compression::Lz4);
+        let (store, slots) = (self.context.member.store.clone(), self.slots.to_vec());
+        let to_send = platform::spawn_blocking(move || store.slots().with_records(slots)).await?;
+        for slot in to_send {
+            self.check_may_continue(cancellations)?;
+            let store = self.context.member.store.clone();
+            let (pieces, mut made) = mpsc::channel(PIECES_AHEAD_MAX);
+            let work = platform::spawn_blocking(move || {
+                let send = &mut |piece| matches!(platform::block_on(pieces.send(piece)), Ok(Ok(())));
+                let sent = store.send_image(slot, &mut builder, send);
+                (builder, sent)
+            });
+            while let Some(piece) = made.recv().await {
+                self.check_may_continue(cancellations)?;
+                let mut rest: &[u8] = &piece;
+                while !rest.is_empty() {
+                    let header = ChunkHeader::decode(rest).map_err(TransferError::from)?;
+                    let (chunk, after) = rest.split_at(header.chunk_length() as usize);
+                    self.send(&Message::Image { chunk: chunk.into() }).await?;
+                    rest = after;
+                }
+            }
+            let (back, sent) = work.await?;
+            sent.map_err(|error| SourceError::NotHandedOver(error.to_string()))?;
+            builder = back;
+        }
+        Ok(())
+    }
+
+    /// Sends what was written since `at`, until hardly anything is left. Returns how far it came.
+    async fn catch_up(
+        &mut self,
+        mut at: Lsn,
+        cancellations: &watch::Receiver<u64>,
+    ) -> Result<Lsn, SourceError> {
+        let log = self.context.member.store.log().clone();
+        let far_from_ms = platform::now_ms() + ROUNDS_MS;
+        for _ in 0..ROUNDS_MAX {
+            self.check_may_continue(cancellations)?;
+            at = self.send_records(at, log.positions().written_lsn()).await?;
+            let took_ms = self.send_mark(|number| Message::Mark { number }).await?;
+            // A round that is much faster than all before it shows that the target is still catching up.
+            let is_usual = self.fastest_ms.is_some_and(|ms| (ms / 2..=2 * ms + NEAR_MS).contains(&took_ms));
+            self.fastest_ms = Some(self.fastest_ms.map_or(took_ms, |ms| ms.min(took_ms)));
+            let left = log.positions().written_lsn().since(at);
+            let is_near = (took_ms <= NEAR_MS || is_usual) && left <= NEAR_BYTES;
+            if is_near || platform::now_ms() >= far_from_ms && is_usual && left <= FAR_BYTES {
+                return Ok(at);
+            }
+        }
+        if log.positions().written_lsn().since(at) <= FAR_BYTES { Ok(at) } else { Err(SourceError::TooFast) }
+    }
+
+    /// Called when the slots are closed. Sends the last records, and has the registry give the slots to the
+    /// target's shard as soon as the target has everything. After an error the slots have not moved, and this
+    /// attempt cannot move them any more.
+    async fn hand_over(
+        &mut self,
+        at: &mut Lsn,
+        end: Lsn,
+        tokens: Vec<(SlotId, i64)>,
+        closing: u64,
+        cancellations: &watch::Receiver<u64>,
+    ) -> Result<(), SourceError> {
+        // The register as it is now. Since this mastership began, no other node can have changed the slots.
+        let own = self.context.led_shard(self.mastership).ok_or(SourceError::NotMaster)?;
+        let rest = async {
+            if !sabotage::is_on(Switch::SlotsMovedTooEarly) {
+                *at = self.send_records(*at, end).await?;
+            }
+            self.send(&Message::Last { number: closing, tokens: by_number(tokens) }).await
+        };
+        // When this is given up, a part of a message may have been sent. So the connection cannot be used any
+        // more.
+        platform::within_ms(SENDING_MS_MAX, rest).await.ok_or(SourceError::Stuck)??;
+        let limit_ms = match sabotage::is_on(Switch::SilentTargetAwaited) {
+            true => self.context.node_timeout_ms,
+            false => CLOSED_MS * closing + 2 * self.fastest_ms.unwrap_or(0),
+        };
+        let target = platform::within_ms(limit_ms, self.wait_until_ready(closing)).await;
+        let target = target.ok_or(PeerError::Silent(limit_ms))??;
+        // From here on the metadata group decides, and the move cannot be cancelled any more.
+        self.check_may_continue(cancellations)?;
+        let change = Change::MoveSlots {
+            slots: self.ranges.to_vec(),
+            from: self.mastership.shard,
+            source: own.1,
+            to: self.to.1,
+            target,
+        };
+        let given = self.context.give_slots(change, self.ranges, self.to.1, &own).await;
+        given.map_err(|failure| SourceError::NotHandedOver(failure.to_string()))
+    }
+
+    /// Waits until the target has everything. Returns how its shard's register was then.
+    async fn wait_until_ready(&mut self, closing: u64) -> Result<Expected, SourceError> {
+        loop {
+            match Message::decode(&self.receive().await?)? {
+                Message::Ready { number, target } if number == closing => return Ok(target),
+                // This answers an earlier attempt, which was given up. Or the target is busy.
+                Message::Ready { .. } | Message::Waiting => {}
+                _ => return Err(PeerError::UnexpectedMessage("it is not the answer to the last one").into()),
+            }
+        }
+    }
+
+    /// Sends a mark, and waits until everything before it is committed at the target, or on its disk. Returns
+    /// how long that took, ms.
+    async fn send_mark(&mut self, message: impl FnOnce(u64) -> Message<'static>) -> Result<u64, SourceError> {
+        let began_ms = platform::now_ms();
+        self.marks += 1;
+        self.send(&message(self.marks)).await?;
+        loop {
+            match Message::decode(&self.receive().await?)? {
+                Message::Taken { number } if number == self.marks => {
+                    return Ok(platform::now_ms().saturating_sub(began_ms));
+                }
+                Message::Ready { .. } | Message::Waiting => {}
+                _ => return Err(PeerError::UnexpectedMessage("it is not the answer to the last one").into()),
+            }
+        }
+    }
+
+    /// Sends the slots' records in the log from `at` up to `end`. Returns where it stopped: at `end` or a
+    /// little further.
+    async fn send_records(&mut self, mut at: Lsn, end: Lsn) -> Result<Lsn, SourceError> {
+        let mut is_mine = vec![false; usize::from(SLOT_COUNT)];
+        self.slots.iter().for_each(|slot| is_mine[slot.index()] = true);
+        let log = self.context.member.store.log().clone();
+        while at < end {
+            let reading = log.clone();
+            let read = move || {
+                let mut bytes = Vec::new();
+                Log::read_records(&reading, at, CHUNK_BYTES, &mut bytes).map(|next| (next, bytes))
+            };
+            let (next, bytes) = platform::spawn_blocking(read).await??;
+            let mut records = Vec::new();
+            let mut rest = bytes.as_slice();
+            while !rest.is_empty() {
+                let record = decode_record(rest, at).map_err(|_| SourceError::Damaged(at))?;
+                if record.header.kind == RecordKind::Mutations && is_mine[record.header.slot.index()] {
+                    let (slot, sequence) = (record.header.slot.number(), record.header.sequence.0);
+                    records.push(Record { slot, sequence, body: Cow::Borrowed(record.body) });
+                }
+                (at, rest) = (record.end(), &rest[record.bytes.len()..]);
+            }
+            at = next;
+            if !records.is_empty() {
+                self.send(&Message::Records { records }).await?;
+            }
+        }
+        Ok(at)
+    }
+
+    fn check_may_continue(&self, cancellations: &watch::Receiver<u64>) -> Result<(), SourceError> {
+        if cancellations.has_changed().unwrap_or(true) {
+            return Err(SourceError::Cancelled);
+        }
+        let leads = *self.context.mastership.borrow() == Some(self.mastership);
+        if leads { Ok(()) } else { Err(SourceError::NotMaster) }
+    }
+
+    async fn send(&mut self, message: &Message<'_>) -> Result<(), SourceError> {
+        let bytes = message.encode()?;
+        let timeout_ms = self.context.node_timeout_ms;
+        let sent = platform::within_ms(timeout_ms, self.writer.send(&bytes)).await;
+        let Err(error) = sent.ok_or(PeerError::Silent(timeout_ms))? else { return Ok(()) };
+        // The target may have sent the reason before it closed the connection.
+        loop {
+            match self.receive().await {
+                Ok(_) => {}
+                Err(refused @ (SourceError::Cancelled | SourceError::Peer(PeerError::Refused(_)))) => {
+                    return Err(refused);
+                }
+                Err(_) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// The target's next message. A refusal is an error.
+    async fn receive(&mut self) -> Result<bytes::Bytes, SourceError> {
+        // The target may have to wait for a sync that is under way, and then for its own. At the end of a
+        // segment each of them covers two files and their directory.
+        let slow_ms = 6 * self.context.member.store.log().slow_sync_ms();
+        let body = next_body(&mut self.reader, self.context.node_timeout_ms + slow_ms).await?;
+        match Message::decode(&body)? {
+            Message::Refused { reason } => Err(PeerError::Refused(reason).into()),
+            Message::Cancelled => Err(SourceError::Cancelled),
+            _ => Ok(body),
+        }
+    }
+}
+
+/// Ends a move of slots from the shard `own`. If they have moved, their keys are deleted here.
+async fn end(
+    context: &MoveContext,
+    departure: Arc<OutgoingSlots>,
+    own: ShardId,
+    have_moved: bool,
+) -> Result<(), SourceError> {
+    let (store, group_state) = (context.member.store.clone(), context.group_state.clone());
+    // Asked while the slot is locked. The target's shard has got these keys, also if the slot has moved on to
+    // a third one since. They stay only if an operator has taken the slot away from there by hand.
+    let has_gone = move |slot| {
+        let owner = group_state.borrow().registry.slots.owner(slot);
+        have_moved && owner.is_some_and(|owner| owner != own)
+    };
+    let ended = platform::spawn_blocking(move || departure.end(&store, &has_gone)).await?;
+    if let Err(error) = ended {
+        tracing::warn!(%error, "cleaning up after a move of slots failed; it is done later");
+    }
+    Ok(())
+}
+
+fn by_number(tokens: Vec<(SlotId, i64)>) -> Vec<(u16, i64)> {
+    tokens.into_iter().map(|(slot, token)| (slot.number(), token)).collect()
+}
+
+/// Slots as people read them: `0-99 200`.
+pub(crate) fn slots_text(slots: &[SlotRange]) -> String {
+    SlotRange::list(slots.iter().flat_map(|range| range.slots()))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,462 @@
+//! The target's side of a move: receives slots from another shard's master and writes them to this shard's
+//! log. They are hidden from clients until the registry gives them to this shard. If it does not, the
+//! received data are dropped.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use holdfast_cluster::registry::change::{Expected, Outcome};
+use holdfast_cluster::slots::migration_queue::SlotRequest;
+use holdfast_ids::{Lsn, NodeId, ShardId, SlotId, SlotRange, SlotSequence};
+use holdfast_net::links::connect::{BusConnection, BusReader, BusWriter, adopt};
+use holdfast_net::links::peer_error::{PeerError, SilenceLimit, next_body};
+use holdfast_net::platform;
+use holdfast_net::platform::sabotage::{self, Switch};
+use holdfast_net::wire::slot_migration::Message;
+use holdfast_storage::migration::{IncomingSlots, TransferError};
+use holdfast_storage::store::Store;
+use tokio::sync::watch;
+
+use super::context::{MoveContext, PATIENCE_MS};
+use crate::requests::{Request, RequestFailure};
+use crate::status::moves::{MoveName, MoveRequest, MoveStage, SlotMove};
+use crate::stream::sender::Mastership;
+
+/// At most this many bytes of this shard's log may be uncommitted while slots arrive, so that clients' writes
+/// do not wait behind more.
+const UNCOMMITTED_BYTES_MAX: u64 = 1 << 20;
+/// Clients that ask this node for the slots wait at most this long until everything that has arrived is
+/// committed. Then they are sent to the source.
+const UNCOMMITTED_MS_MAX: u64 = 50;
+/// The same from then on, until this node learns who owns the slots. The source has closed them, so clients
+/// gain nothing there. It may also know of the decision earlier than this node, and would send them back at
+/// once, until they give up.
+const UNDECIDED_MS_MAX: u64 = 500;
+/// The source may be silent for this many node timeouts, since it may wait for the metadata group for one.
+const TIMEOUTS_OF_SILENCE: u64 = 2;
+
+/// Why slots were not received.
+#[derive(Debug, thiserror::Error)]
+enum TargetError {
+    #[error(transparent)]
+    Peer(PeerError),
+    #[error("it was cancelled")]
+    Cancelled,
+    #[error("this node is stopping")]
+    Stopping,
+    #[error("the slots were not given to this shard")]
+    NotMoved,
+    #[error("this node is not the master of that shard")]
+    NotMaster,
+    #[error("its maxmemory leaves {left} bytes, and the keys take about {bytes}")]
+    NoMemory { bytes: u64, left: u64 },
+    #[error(transparent)]
+    Transfer(#[from] TransferError),
+    #[error("a task failed: {0}")]
+    Task(#[from] tokio::task::JoinError),
+}
+
+holdfast_net::from_peer_errors!(TargetError);
+
+/// What a message asks for after it was written to the log.
+enum AfterWrite {
+    Nothing,
+    Mark {
+        number: u64,
+        durable: bool,
+    },
+    /// Everything has arrived. The log has to be committed up to this LSN.
+    Complete(u64, Lsn),
+}
+
+/// A move of slots to this shard.
+struct IncomingMove<'a> {
+    context: &'a MoveContext,
+    mastership: Mastership,
+    source: NodeId,
+    slots: &'a [SlotRange],
+    /// `None` while another thread works with it.
+    arrival: Option<IncomingSlots>,
+    /// Set when this node has told the source that it has everything: its shard, with the register at that
+    /// moment.
+    agreed: Option<(ShardId, Expected)>,
+    /// Until when clients wait here; `None` while they are sent to the source.
+    held_until_ms: Option<u64>,
+    /// Changes when a client cancels the moves to this node.
+    cancellations: watch::Receiver<u64>,
+}
+
+/// Serves a node that connected to move slots.
+pub async fn serve(context: Arc<MoveContext>, connection: BusConnection) {
+    let connection = match adopt(connection) {
+        Ok(connection) => connection,
+        Err(error) => return tracing::warn!(%error, "a connection for slots could not be taken over"),
+    };
+    let BusConnection { peer, mut reader, mut writer, .. } = connection;
+    let served = async {
+        let body = next_body(&mut reader, context.node_timeout_ms * TIMEOUTS_OF_SILENCE).await?;
+        match Message::decode(&body)? {
+            Message::Offer { name, to, slots, bytes } => {
+                let name = name.try_into().map_err(|_| invalid("its name is not that of a move"))?;
+                let left = context.status.memory_left();
+                if bytes > left {
+                    return Err(TargetError::NoMemory { bytes, left });
+                }
+                receive_slots(&context, peer, name, to, slots, &mut reader, &mut writer).await
+            }
+            Message::Ask { name, slots, to } => {
+                let name = name.try_into().map_err(|_| invalid("its name is not that of a move"))?;
+                let request = MoveRequest { name, slots, to };
+                move_for_node(&context, Request::MoveSlots { request, is_waited_for: true }, &mut writer)
+                    .await
+            }
+            Message::Order { .. } => serve_orders(&context, body.clone(), &mut reader, &mut writer).await,
+            _ => Err(invalid("its first message neither offers nor asks for slots").into()),
+        }
+    };
+    if let Err(error) = served.await {
+        tracing::info!(from = context.name_of(peer), %error, "slots are not taken");
+        let refusal = match error {
+            TargetError::Cancelled => Message::Cancelled,
+            error => Message::Refused { reason: error.to_string() },
+        };
+        if let Ok(bytes) = refusal.encode() {
+            // If this fails, the other node has disconnected already.
+            platform::within_ms(1000, writer.send(&bytes)).await.map(Result::ok);
+        }
+    }
+}
+
+/// Another node passes on its clients' orders, beginning with the one in `body`, until it has no more.
+async fn serve_orders(
+    context: &MoveContext,
+    mut body: Bytes,
+    reader: &mut BusReader,
+    writer: &mut BusWriter,
+) -> Result<(), TargetError> {
+    loop {
+        let Message::Order { slot, to, position } = Message::decode(&body)? else {
+            return Err(invalid("it is not an order").into());
+        };
+        let slot = SlotId::new(slot).ok_or(invalid(NO_SLOT))?;
+        move_for_node(context, Request::OrderSlot(SlotRequest { slot, to, position }), writer).await?;
+        let Ok(next) = next_body(reader, context.node_timeout_ms).await else { return Ok(()) };
+        body = next;
+    }
+}
+
+/// Another node asks this one to move slots of its shard.
+async fn move_for_node(
+    context: &MoveContext,
+    request: Request,
+    writer: &mut BusWriter,
+) -> Result<(), TargetError> {
+    let mut answer = pin!(context.requests.send(request));
+    let answer = loop {
+        match platform::within_ms(context.node_timeout_ms / 4, answer.as_mut()).await {
+            Some(answer) => break answer,
+            None => writer.send(&Message::Waiting.encode()?).await?,
+        }
+    };
+    let answer = match answer {
+        Ok(Outcome::Unchanged) => Message::Ordered,
+        Ok(_) => Message::Moved,
+        Err(RequestFailure::Cancelled) => Message::Cancelled,
+        Err(failure) => Message::Refused { reason: failure.to_string() },
+    };
+    Ok(writer.send(&answer.encode()?).await?)
+}
+
+async fn receive_slots(
+    context: &MoveContext,
+    source: NodeId,
+    name: MoveName,
+    to: ShardId,
+    slots: Vec<SlotRange>,
+    reader: &mut BusReader,
+    writer: &mut BusWriter,
+) -> Result<(), TargetError> {
+    let mastership = wait_for_mastership(context, to).await.ok_or(TargetError::NotMaster)?;
+    let registry = context.registry();
+    let theirs = registry.shard_of(source).filter(|(_, register)| register.master == source);
+    let theirs = theirs.ok_or(invalid("it leads no shard"))?.0;
+    let ids: Vec<SlotId> = slots.iter().flat_map(|range| range.slots()).collect();
+    if ids.is_empty() {
+        return Err(invalid("it offers no slot").into());
+    }
+    // Before the move is listed as one that has begun: from then on only `cancellations` tells that a client
+    // has cancelled it.
+    let cancellations = context.cancellations.subscribe();
+    let mut begun = SlotMove::new(name, false, slots.clone(), source, context.me.identity().node);
+    begun.stage = MoveStage::Copying;
+    if !context.status.moves.add_arrival(begun) {
+        return Err(TargetError::Cancelled);
+    }
+    let result = match begin(context, theirs, &ids).await? {
+        Ok(arrival) => {
+            let mut incoming = IncomingMove {
+                context,
+                mastership,
+                source,
+                slots: &slots,
+                arrival: Some(arrival),
+                agreed: None,
+                held_until_ms: None,
+                cancellations,
+            };
+            let result = incoming.run(reader, writer).await;
+            let have_moved = incoming.end().await?;
+            if have_moved { Ok(()) } else { result.and(Err(TargetError::NotMoved)) }
+        }
+        Err(error) => Err(error.into()),
+    };
+    let (stage, text) = match &result {
+        Ok(()) => (MoveStage::Success, String::new()),
+        Err(TargetError::Cancelled) => (MoveStage::Cancelled, String::new()),
+        Err(error) => (MoveStage::Failed, error.to_string()),
+    };
+    context.status.moves.set_stage(name, stage, &text);
+    // Has the received data dropped if the slots stay where they were.
+    context.move_ended.notify_one();
+    result
+}
+
+/// This node's mastership of the shard. Waits a little, because the source may have learned of it before this
+/// node.
+async fn wait_for_mastership(context: &MoveContext, shard: ShardId) -> Option<Mastership> {
+    let began_ms = platform::now_ms();
+    loop {
+        let mastership = (*context.mastership.borrow()).filter(|mastership| mastership.shard == shard);
+        let mastership = mastership.filter(|mastership| context.led_shard(*mastership).is_some());
+        if mastership.is_some() || platform::now_ms().saturating_sub(began_ms) >= PATIENCE_MS {
+            return mastership;
+        }
+        platform::sleep_ms(20).await;
+    }
+}
+
+/// Hides the slots. If they are just moving the other way, waits a little for that move to end. It may also
+/// be a move from the same source, whose connection has broken: then the slots may belong to this shard in
+/// the end.
+async fn begin(
+    context: &MoveContext,
+    from: ShardId,
+    ids: &[SlotId],
+) -> Result<Result<IncomingSlots, TransferError>, TargetError> {
+    let began_ms = platform::now_ms();
+    loop {
+        let (store, ids) = (context.member.store.clone(), ids.to_vec());
+        let group_state = context.group_state.clone();
+        let work = move || {
+            let is_theirs = |slot| group_state.borrow().registry.slots.owner(slot) == Some(from);
+            IncomingSlots::begin(&store, from, &ids, &is_theirs)
+        };
+        match platform::spawn_blocking(work).await? {
+            Err(TransferError::Busy(_)) if platform::now_ms().saturating_sub(began_ms) < PATIENCE_MS => {
+                platform::sleep_ms(20).await;
+            }
+            begun => return Ok(begun),
+        }
+    }
+}
+
+impl IncomingMove<'_> {
+    /// Receives messages until the slots belong to this shard. After an error they may still be given to it.
+    async fn run(&mut self, reader: &mut BusReader, writer: &mut BusWriter) -> Result<(), TargetError> {
+        writer.send(&Message::Accepted.encode()?).await?;
+        let (mut mastership, mut group_state) =
+            (self.context.mastership.clone(), self.context.group_state.clone());
+        let mut cancellations = self.cancellations.clone();
+        let mut silence = SilenceLimit::new(self.context.node_timeout_ms * TIMEOUTS_OF_SILENCE);
+        let mut said_ms = platform::now_ms();
+        loop {
+            let registry = group_state.borrow_and_update().registry.clone();
+            if self.agreed.is_some()
+                && registry.slots.owner(self.slots[0].first) == Some(self.mastership.shard)
+            {
+                return Ok(());
+            }
+            if registry.is_founded() && !registry.is_master(self.source) {
+                // The shard's next master begins the move again.
+                return Err(TargetError::NotMoved);
+            }
+            if *mastership.borrow_and_update() != Some(self.mastership) {
+                return Err(TargetError::NotMaster);
+            }
+            let body = tokio::select! {
+                body = silence.next_body(reader) => body?,
+                () = platform::sleep_ms(self.held_ms()), if self.held_until_ms.is_some() => {
+                    self.send_clients_to_source();
+                    continue;
+                }
+                _ = cancellations.changed(), if self.agreed.is_none() => return Err(TargetError::Cancelled),
+                changed = mastership.changed() => match changed {
+                    Ok(()) => continue,
+                    Err(_) => return Err(TargetError::Stopping),
+                },
+                changed = group_state.changed() => match changed {
+                    Ok(()) => continue,
+                    Err(_) => return Err(TargetError::Stopping),
+                },
+            };
+            match self.write(body).await? {
+                AfterWrite::Nothing if platform::now_ms() < said_ms + self.context.node_timeout_ms / 4 => {
+                    continue;
+                }
+                // The source may wait for a mark that has thousands of images before it.
+                AfterWrite::Nothing => writer.send(&Message::Waiting.encode()?).await?,
+                AfterWrite::Mark { number, durable } => {
+                    let end = self.end_of_log();
+                    self.wait_for_commit(end).await?;
+                    if durable && !sabotage::is_on(Switch::ReleasedBeforeSettled) {
+                        self.context.sync_log().await.map_err(TransferError::from)?;
+                    }
+                    writer.send(&Message::Taken { number }.encode()?).await?;
+                }
+                AfterWrite::Complete(number, end) => {
+                    match platform::within_ms(UNCOMMITTED_MS_MAX, self.wait_for_commit(end)).await {
+                        Some(committed) => committed?,
+                        None => {
+                            self.send_clients_to_source();
+                            self.wait_for_commit(end).await?;
+                        }
+                    }
+                    self.hold_clients();
+                    let own = self.context.led_shard(self.mastership).ok_or(TargetError::NotMaster)?;
+                    self.agreed = Some(own);
+                    writer.send(&Message::Ready { number, target: own.1 }.encode()?).await?;
+                }
+            }
+            said_ms = platform::now_ms();
+        }
+    }
+
+    /// For how long clients may still wait here.
+    fn held_ms(&self) -> u64 {
+        self.held_until_ms.map_or(0, |until_ms| until_ms.saturating_sub(platform::now_ms()))
+    }
+
+    fn hold_clients(&mut self) {
+        self.held_until_ms = Some(platform::now_ms() + UNDECIDED_MS_MAX);
+        self.arrival.iter().for_each(|arrival| arrival.hold(&self.context.member.store));
+    }
+
+    fn send_clients_to_source(&mut self) {
+        self.held_until_ms = None;
+        self.arrival.iter().for_each(|arrival| arrival.reopen(&self.context.member.store));
+    }
+
+    /// Writes what a message contains, on a thread that may wait.
+    async fn write(&mut self, body: Bytes) -> Result<AfterWrite, TargetError> {
+        if self.agreed.is_some() {
+            // The source serves the slots again, so no proposal to move them is under way any more.
+            self.agreed = None;
+            self.send_clients_to_source();
+        }
+        let store = self.context.member.store.clone();
+        let mut arrival = self.arrival.take().ok_or(invalid("the slots have arrived already"))?;
+        let work = move || {
+            let written = write_message(&store, &mut arrival, &body);
+            (arrival, written)
+        };
+        let (arrival, written) = platform::spawn_blocking(work).await?;
+        self.arrival = Some(arrival);
+        let then = written?;
+        if let AfterWrite::Nothing = then {
+            // After other messages the caller waits for all of it, and only as long as clients may wait here.
+            let end = self.end_of_log();
+            self.wait_for_commit(Lsn(end.0.saturating_sub(UNCOMMITTED_BYTES_MAX))).await?;
+        }
+        Ok(then)
+    }
+
+    fn end_of_log(&self) -> Lsn {
+        self.context.member.store.log().end().lsn
+    }
+
+    async fn wait_for_commit(&self, lsn: Lsn) -> Result<(), TargetError> {
+        if self.context.wait_until_committed(lsn, self.mastership).await {
+            Ok(())
+        } else {
+            Err(TargetError::NotMaster)
+        }
+    }
+
+    /// Opens the slots when their owner is decided. Returns whether this shard owns them.
+    async fn end(&mut self) -> Result<bool, TargetError> {
+        let have_moved = match self.agreed {
+            Some(own) => {
+                let mut decided = pin!(self.context.have_moved(self.slots, self.mastership.shard, &own));
+                match platform::within_ms(self.held_ms(), decided.as_mut()).await {
+                    Some(have_moved) => have_moved,
+                    None => {
+                        self.send_clients_to_source();
+                        decided.await
+                    }
+                }
+            }
+            None => false,
+        };
+        let store = self.context.member.store.clone();
+        if have_moved {
+            // Until the slots are opened, no command may take them as empty.
+            self.arrival.iter().for_each(|arrival| arrival.hold(&store));
+        }
+        self.context.wait_for_routes().await;
+        let Some(mut arrival) = self.arrival.take() else { return Ok(have_moved) };
+        if have_moved {
+            arrival.open(&store);
+        } else if let Err(error) = platform::spawn_blocking(move || arrival.give_up(&store)).await? {
+            tracing::debug!(%error, "received data of slots that did not move could not be dropped; that is done later");
+        }
+        Ok(have_moved)
+    }
+}
+
+const NO_SLOT: &str = "it names a slot that does not exist";
+
+fn invalid(why: &'static str) -> PeerError {
+    PeerError::UnexpectedMessage(why)
+}
+
+fn by_slot(tokens: Vec<(u16, i64)>) -> Result<Vec<(SlotId, i64)>, PeerError> {
+    let of = |(slot, token)| Some((SlotId::new(slot)?, token));
+    tokens.into_iter().map(of).collect::<Option<_>>().ok_or(invalid(NO_SLOT))
+}
+
+fn write_message(
+    store: &Store,
+    arrival: &mut IncomingSlots,
+    body: &Bytes,
+) -> Result<AfterWrite, TargetError> {
+    let then = match Message::decode(body)? {
+        Message::Image { chunk } => {
+            arrival.take_image(store, &chunk)?;
+            AfterWrite::Nothing
+        }
+        Message::Records { records } => {
+            for record in records {
+                let slot = SlotId::new(record.slot).ok_or(invalid(NO_SLOT))?;
+                arrival.take_record(store, slot, SlotSequence(record.sequence), &record.body)?;
+            }
+            AfterWrite::Nothing
+        }
+        Message::Cancelled => return Err(TargetError::Cancelled),
+        Message::Mark { number } => AfterWrite::Mark { number, durable: false },
+        Message::Near { number, tokens } => {
+            arrival.nearly_complete(store, &by_slot(tokens)?)?;
+            AfterWrite::Mark { number, durable: true }
+        }
+        Message::Last { number, tokens } => {
+            return Ok(AfterWrite::Complete(number, arrival.complete(store, &by_slot(tokens)?)?));
+        }
+        _ => return Err(invalid("it belongs to no move of slots to this node").into()),
+    };
+    let end = store.log().end().lsn;
+    store.log().write_up_to(end).map_err(TransferError::from)?;
+    Ok(then)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,677 @@
+//! At the replica: connects to the master, tells it what this node has, applies what the master sends, and
+//! acknowledges it. Repeats that until it is told to stop.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use holdfast_ids::{Epoch, LogPoint, Lsn, NodeId, ShardId};
+use holdfast_net::links::SharedIdentity;
+use holdfast_net::links::address_book::AddressBook;
+use holdfast_net::links::connect::{BusConnection, BusReader, BusWriter, connect};
+use holdfast_net::links::peer_error::PeerError;
+use holdfast_net::platform;
+use holdfast_net::wire::frame::FrameKind;
+use holdfast_net::wire::log_stream::Message;
+use holdfast_storage::log::AppendError;
+use holdfast_storage::slots::ReplayError;
+use holdfast_storage::store::{RebuildError, ReceiveError, Store, StoreError};
+use tokio::sync::{Notify, watch};
+use tokio::task::{JoinError, JoinHandle};
+
+use super::copy_in::{CopyIn, CopyInError};
+use super::member::{Fenced, ShardMember};
+use crate::status::Status;
+use crate::status::replication::{LinkState, MasterLink};
+
+/// Pause between two attempts to reach the master: first and longest.
+const PAUSE_MS: u64 = 50;
+const PAUSE_MAX_MS: u64 = 1000;
+/// The longest pause before all data are copied once more.
+const COPY_PAUSE_MAX_MS: u64 = 60_000;
+/// Pause between two attempts to write on a full disk.
+const NO_SPACE_PAUSE_MS: u64 = 200;
+/// How long a piece of the log waits while a checkpoint needs the rest of the disk. It does not wait for the
+/// checkpoint's end: the checkpoint may itself wait until the master's next message says what is committed.
+const CHECKPOINT_PAUSE_MS: u64 = 50;
+/// A chunk up to this size is written on the thread that runs this task. A larger one is written on another
+/// thread, so that other tasks do not wait.
+const SMALL_BYTES: usize = 32 << 10;
+
+/// The master to follow, and in which epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FollowTarget {
+    /// The master.
+    pub master: NodeId,
+    /// The shard.
+    pub shard: ShardId,
+    /// The shard's epoch.
+    pub epoch: Epoch,
+}
+
+/// State that every follower of this node uses.
+pub struct FollowerContext {
+    /// This node.
+    pub me: SharedIdentity,
+    /// This node as a member of its shard.
+    pub member: Arc<ShardMember>,
+    /// Where the server sees the state of the connection.
+    pub status: Arc<Status>,
+    /// The address of the master.
+    pub book: AddressBook,
+    /// `cluster-node-timeout`
+    pub node_timeout_ms: u64,
+    /// The port of this node's clients.
+    pub data_port: u16,
+    /// Notified when something became durable.
+    durable: Arc<Notify>,
+}
+
+impl FollowerContext {
+    /// For this node's data.
+    pub fn new(
+        me: SharedIdentity,
+        member: Arc<ShardMember>,
+        status: Arc<Status>,
+        book: AddressBook,
+        node_timeout_ms: u64,
+        data_port: u16,
+    ) -> Arc<Self> {
+        let durable = Arc::new(Notify::new());
+        let wake = durable.clone();
+        member.store.log().positions().subscribe(move || wake.notify_one());
+        Arc::new(Self { me, member, status, book, node_timeout_ms, data_port, durable })
+    }
+}
+
+/// Why a connection to the master failed or ended.
+#[derive(Debug, thiserror::Error)]
+enum FollowError {
+    #[error(transparent)]
+    Peer(PeerError),
+    #[error(transparent)]
+    Fenced(#[from] Fenced),
+    #[error("the log cannot be truncated at LSN {0}, because slot images go beyond it: everything is copied")]
+    CannotTruncate(Lsn),
+    #[error("what it sent could not be written: {0}")]
+    Append(AppendError),
+    #[error("the data do not fit what it sent ({0}): everything is copied")]
+    DataMismatch(String),
+    #[error("the copy failed: {0}")]
+    Copy(#[from] CopyInError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("a task failed: {0}")]
+    Task(#[from] tokio::task::JoinError),
+}
+
+holdfast_net::from_peer_errors!(FollowError);
+
+/// Follows one master until stopped.
+pub struct Follower {
+    stop: watch::Sender<bool>,
+    task: JoinHandle<()>,
+}
+
+impl Follower {
+    /// Begins to follow.
+    pub fn start(context: Arc<FollowerContext>, target: FollowTarget) -> Self {
+        let (stop, stopped) = watch::channel(false);
+        let task = FollowTask {
+            context,
+            target,
+            stopped,
+            copy: None,
+            applying: None,
+            last_logged: None,
+            failing_since_ms: None,
+            failed_copies: 0,
+        };
+        Self { stop, task: platform::spawn(task.run()) }
+    }
+
+    /// Stops following. After this returns nothing from the master is applied any more.
+    pub async fn stop(self) {
+        self.stop.send_replace(true);
+        if let Err(error) = self.task.await {
+            tracing::error!(%error, "the task that follows the master failed");
+        }
+    }
+}
+
+/// The pause after this many copies in a row have failed. A disk that is too small for the data stays so
+/// until someone acts, and each copy costs the master and the network as much as a good one.
+fn pause_before_copy_ms(failed_copies: u32) -> u64 {
+    match failed_copies {
+        0 => 0,
+        failed => (PAUSE_MAX_MS << failed.min(10)).min(COPY_PAUSE_MAX_MS),
+    }
+}
+
+struct FollowTask {
+    context: Arc<FollowerContext>,
+    target: FollowTarget,
+    stopped: watch::Receiver<bool>,
+    copy: Option<CopyIn>,
+    /// Applies records to slots that a client's command holds for long. Meanwhile the log goes on.
+    applying: Option<Applying>,
+    /// The error that was logged last. The same error is not logged again as a warning.
+    last_logged: Option<String>,
+    /// Since when the master has not been followed, after an error.
+    failing_since_ms: Option<u64>,
+    /// Copies that have failed since the last one was complete.
+    failed_copies: u32,
+}
+
+/// The follower was told to stop.
+struct Stopped;
+
+/// Work on another thread, which applies received records.
+type Applying = JoinHandle<Result<(), ReplayError>>;
+
+/// Waits for this work; for ever if there is none.
+async fn end_of(work: &mut Option<Applying>) -> Result<Result<(), ReplayError>, JoinError> {
+    let Some(running) = work else { return std::future::pending().await };
+    let applied = running.await;
+    *work = None;
+    applied
+}
+
+impl FollowTask {
+    async fn run(mut self) {
+        let mut pause_ms = PAUSE_MS;
+        loop {
+            self.set_link_state(LinkState::Connecting);
+            let began_ms = platform::now_ms();
+            let error = match self.follow().await {
+                Ok(Stopped) => break,
+                Err(error) => error,
+            };
+            self.context.member.set_stream(false, platform::now_ms());
+            self.context.member.store.forget_open_group();
+            if let Some(copy) = &mut self.copy {
+                copy.drop_partial_image();
+            }
+            self.log_error(&error);
+            if platform::now_ms().saturating_sub(began_ms) > PAUSE_MAX_MS {
+                pause_ms = PAUSE_MS;
+            }
+            let next_ms = self.pause_ms(pause_ms) + fastrand::u64(..PAUSE_MS);
+            tokio::select! {
+                _ = self.stopped.wait_for(|stopped| *stopped) => break,
+                () = platform::sleep_ms(next_ms) => {}
+            }
+            pause_ms = (pause_ms * 2).min(PAUSE_MAX_MS);
+        }
+        self.context.member.set_stream(false, platform::now_ms());
+        self.apply_rest().await;
+    }
+
+    /// Waits until all that was received is in the slots, because this node may lead next. So nothing is
+    /// thrown away here if the data do not fit: as master this node loads them again (role.rs), and otherwise
+    /// the next master sends everything.
+    async fn apply_rest(&mut self) {
+        loop {
+            self.apply_waiting();
+            if self.applying.is_none() {
+                return;
+            }
+            let error = match end_of(&mut self.applying).await {
+                Ok(Ok(())) => continue,
+                Ok(Err(error)) => error.to_string(),
+                Err(error) => error.to_string(),
+            };
+            return tracing::error!(error, "what the master had sent could not be applied");
+        }
+    }
+
+    /// If received records wait for a slot, has them applied on another thread.
+    fn apply_waiting(&mut self) {
+        let store = &self.context.member.store;
+        if self.applying.is_none() && store.has_waiting_records() {
+            let store = store.clone();
+            self.applying = Some(platform::spawn_blocking(move || store.apply_waiting()));
+        }
+    }
+
+    /// Throws the data away, because they do not fit what the master has sent. Then the master sends
+    /// everything.
+    async fn on_mismatch(&mut self, error: ReplayError) -> FollowError {
+        tracing::warn!(%error, "the data do not match the log; they are thrown away and copied from the master");
+        match self.start_over().await {
+            Ok(()) => FollowError::DataMismatch(error.to_string()),
+            Err(error) => error,
+        }
+    }
+
+    fn log_error(&mut self, error: &FollowError) {
+        /// Master and replica may learn of new roles this much later than each other.
+        const SETTLING_MS: u64 = 1000;
+        let text = error.to_string();
+        let since_ms = *self.failing_since_ms.get_or_insert_with(platform::now_ms);
+        let is_early = matches!(error, FollowError::Peer(_)) && platform::now_ms() < since_ms + SETTLING_MS;
+        if is_early || self.last_logged.as_ref() == Some(&text) {
+            tracing::debug!(master = %self.target.master, error = text, "the master is not followed");
+        } else {
+            tracing::warn!(master = %self.target.master, error = text, "the master is not followed; tried again");
+            self.last_logged = Some(text);
+        }
+    }
+
+    /// The pause before the master is asked again. It is longer if that means a new copy.
+    fn pause_ms(&self, usual_ms: u64) -> u64 {
+        match self.copy {
+            Some(_) => usual_ms,
+            None => usual_ms.max(pause_before_copy_ms(self.failed_copies)),
+        }
+    }
+
+    fn set_link_state(&self, state: LinkState) {
+        let address = self.context.book.of(self.target.master).map(|addresses| addresses.data);
+        let applied_lsn = self.context.member.written().lsn;
+        let unknown = std::net::SocketAddr::from(([0, 0, 0, 0], 0));
+        let link = MasterLink { address: address.unwrap_or(unknown), state, applied_lsn, last_io_ms: 0 };
+        self.context.status.master_heard_ms.store(platform::now_ms(), Ordering::Relaxed);
+        self.context.status.set_master_link(Some(link));
+    }
+
+    fn store(&self) -> Arc<Store> {
+        self.context.member.store.clone()
+    }
+
+    async fn follow(&mut self) -> Result<Stopped, FollowError> {
+        if self.context.member.fence() > self.target.epoch {
+            // This epoch is over. The cluster is deciding which master comes next.
+            self.stopped.wait_for(|stopped| *stopped).await.ok();
+            return Ok(Stopped);
+        }
+        self.drop_useless_copy().await?;
+        let address = self.context.book.bus_of(self.target.master).ok_or(PeerError::UnknownAddress)?;
+        let identity = self.context.me.identity();
+        let connection = tokio::select! {
+            _ = self.stopped.wait_for(|stopped| *stopped) => return Ok(Stopped),
+            connected = connect(&identity, address, FrameKind::LogStream, Some(self.target.master)) => connected?.0,
+        };
+        let BusConnection { mut reader, mut writer, .. } = connection;
+        writer.send(&self.follow_message().encode()?).await?;
+        self.receive_all(&mut reader, &mut writer).await
+    }
+
+    /// Throws away what an interrupted copy left, if it cannot be continued under this master.
+    async fn drop_useless_copy(&mut self) -> Result<(), FollowError> {
+        if self.copy.as_ref().is_some_and(|copy| !copy.is_of(self.target.epoch)) {
+            self.copy = None;
+        }
+        let store = self.store();
+        // A store with damaged images keeps its log until a master really sends a copy.
+        let is_left_over = !store.is_complete() && !store.is_damaged() && self.copy.is_none();
+        if is_left_over && store.log().end().lsn > Lsn::ZERO {
+            self.start_over().await?;
+        }
+        Ok(())
+    }
+
+    /// Throws all data away, so that the master sends everything.
+    async fn start_over(&mut self) -> Result<(), FollowError> {
+        self.copy = None;
+        let shard = self.target.shard;
+        self.replace_data(move |store| {
+            store.restart_as_empty_member(store.node_id(), shard, Lsn::ZERO, Vec::new())
+        })
+        .await??;
+        Ok(())
+    }
+
+    /// Does work that replaces the data or loads them anew.
+    async fn replace_data<R: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&Store) -> R + Send + 'static,
+    ) -> Result<R, FollowError> {
+        let (member, epoch) = (self.context.member.clone(), self.target.epoch);
+        let replaced = platform::spawn_blocking(move || member.run_for_master(epoch, work)).await??;
+        // If it found that records do not fit, that was about the old data. The new data would be thrown
+        // away, too.
+        self.applying = None;
+        Ok(replaced)
+    }
+
+    /// Whether the data here belong to another shard, so that they are of no use for this one.
+    fn has_other_data(&self) -> bool {
+        self.context.member.store.shard_id() != self.target.shard
+    }
+
+    fn follow_message(&self) -> Message<'static> {
+        let store = &self.context.member.store;
+        let log = store.log();
+        if self.has_other_data() {
+            return Message::Follow {
+                shard: self.target.shard.0.to_vec(),
+                history: Vec::new(),
+                first_lsn: 0,
+                end_epoch: 0,
+                end_lsn: 0,
+                fence: self.context.member.fence().max(self.target.epoch).0,
+                copy: None,
+                data_port: self.context.data_port,
+            };
+        }
+        // Outdated data are set aside as a whole, so no master has less than this node.
+        let is_outdated = store.directory().identity().outdated;
+        let end = if is_outdated { LogPoint::default() } else { self.context.member.written() };
+        // With damaged images only a full copy helps, and this `first_lsn` makes the master send one. It
+        // refuses if it is behind this log's end, so that this node does not copy a master that has less.
+        let first_lsn = if store.is_damaged() { Lsn(u64::MAX) } else { log.first_lsn() };
+        Message::Follow {
+            shard: self.target.shard.0.to_vec(),
+            history: log.epoch_history().into_iter().map(|(epoch, lsn)| (epoch.0, lsn.0)).collect(),
+            first_lsn: first_lsn.0,
+            end_epoch: end.epoch.0,
+            end_lsn: end.lsn.0,
+            fence: self.context.member.fence().max(self.target.epoch).0,
+            copy: self.copy.as_ref().and_then(CopyIn::progress),
+            data_port: self.context.data_port,
+        }
+    }
+
+    async fn receive_all(
+        &mut self,
+        reader: &mut BusReader,
+        writer: &mut BusWriter,
+    ) -> Result<Stopped, FollowError> {
+        let timeout_ms = self.context.node_timeout_ms;
+        let heartbeat_ms = timeout_ms / 5 + 1;
+        let mut heard_ms = platform::now_ms();
+        let mut acknowledged = None;
+        // Nothing is acknowledged before the master has decided how to continue: a part of this log may have
+        // to be truncated.
+        let mut is_agreed = false;
+        let mut last_sent_ms = heard_ms;
+        let mut received_bytes = reader.received_bytes();
+        let sign_of_life = Message::Heartbeat { epoch: self.target.epoch.0, committed_lsn: 0 }.encode()?;
+        loop {
+            self.apply_waiting();
+            let durable = self.context.durable.clone();
+            let (member, mut leave_requested) = (self.context.member.clone(), false);
+            let mut mismatch = None;
+            let body = tokio::select! {
+                _ = self.stopped.wait_for(|stopped| *stopped) => return Ok(Stopped),
+                applied = end_of(&mut self.applying) => {
+                    mismatch = applied?.err();
+                    None
+                }
+                body = reader.next() => Some(body?.ok_or(PeerError::Ended)?),
+                () = member.leave_requested.notified() => {
+                    leave_requested = true;
+                    None
+                }
+                () = durable.notified() => None,
+                () = platform::sleep_ms(heartbeat_ms) => None,
+            };
+            if let Some(error) = mismatch {
+                return Err(self.on_mismatch(error).await);
+            }
+            if let Some(body) = body {
+                self.context.status.stream_received_bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
+                writer.send_until(self.on_message(&body), &sign_of_life, heartbeat_ms).await??;
+                is_agreed = true;
+                // The time that this node needed for the message does not count as the master's silence.
+                heard_ms = platform::now_ms();
+            } else if reader.received_bytes() > received_bytes {
+                // Bytes arrive: the next message is long, or the network is slow.
+                heard_ms = platform::now_ms();
+            }
+            self.context.status.master_heard_ms.store(heard_ms, Ordering::Relaxed);
+            received_bytes = reader.received_bytes();
+            if leave_requested {
+                writer.send(&Message::Leaves { epoch: self.target.epoch.0 }.encode()?).await?;
+            }
+            let silent_ms = platform::now_ms().saturating_sub(heard_ms);
+            if silent_ms > timeout_ms {
+                return Err(PeerError::Silent(silent_ms).into());
+            }
+            let (ack, now_ms) = (self.ack(), platform::now_ms());
+            // An unchanged acknowledgement is a sign of life.
+            let is_due = now_ms.saturating_sub(last_sent_ms) >= heartbeat_ms;
+            if !is_agreed {
+                if is_due {
+                    last_sent_ms = now_ms;
+                    writer.send(&sign_of_life).await?;
+                }
+            } else if acknowledged != Some(ack) || is_due {
+                acknowledged = Some(ack);
+                last_sent_ms = now_ms;
+                let [written, durable, applied] = ack;
+                let message = Message::Ack { epoch: self.target.epoch.0, written, durable, applied };
+                writer.send(&message.encode()?).await?;
+            }
+        }
+    }
+
+    /// The positions to acknowledge. They are zero while images arrive or another shard's data are here,
+    /// because this log says nothing about the master's data then.
+    fn ack(&self) -> [u64; 3] {
+        if self.has_other_data() || self.copy.as_ref().is_some_and(|copy| copy.progress().is_some()) {
+            return [0; 3];
+        }
+        let store = &self.context.member.store;
+        let positions = store.log().positions();
+        let written = positions.written_lsn().0;
+        [written, positions.durable_lsn().0.min(written), store.applied_lsn().0.min(written)]
+    }
+
+    async fn on_message(&mut self, body: &Bytes) -> Result<(), FollowError> {
+        let message = Message::decode(body)?;
+        if let Some(epoch) = message.epoch() {
+            // A message of another epoch than the one that this node follows is not meant for this log.
+            self.context.member.check_epoch(Epoch(epoch))?;
+            if Epoch(epoch) != self.target.epoch {
+                return Err(PeerError::UnexpectedMessage("it is of another epoch").into());
+            }
+        }
+        if self.has_other_data() && !matches!(message, Message::Refused { .. } | Message::CopyBegins { .. }) {
+            // Not earlier: the node at the other end may be following this one, and then both would end up
+            // without data.
+            self.start_over().await?;
+        }
+        let needs_images = self.context.member.store.is_damaged();
+        match message {
+            Message::Heartbeat { .. } | Message::Chunk { .. } | Message::CutTo { .. } if needs_images => {
+                Err(PeerError::UnexpectedMessage("log, but this node needs a full copy").into())
+            }
+            Message::Heartbeat { committed_lsn, .. } => {
+                self.on_streaming().await?;
+                self.trust_if_complete(Lsn(committed_lsn)).await
+            }
+            Message::Chunk { at, bytes, committed_lsn, .. } => {
+                self.on_streaming().await?;
+                // `bytes` borrows from `body`, so this copies nothing.
+                self.append(Lsn(at), body.slice_ref(&bytes)).await?;
+                self.trust_if_complete(Lsn(committed_lsn)).await
+            }
+            Message::CutTo { lsn, .. } => self.truncate_at(Lsn(lsn)).await,
+            Message::CopyBegins { start_lsn, history, resume_slot, .. } => {
+                self.begin_copy(Lsn(start_lsn), history, resume_slot).await
+            }
+            Message::Image { bytes, .. } => {
+                self.with_copy(move |copy, store| copy.receive_chunk(store, &bytes)).await
+            }
+            Message::CopyEnds { .. } => {
+                self.with_copy(|copy, store| copy.end_images(store)).await?;
+                tracing::info!(master = %self.target.master, "all slots are copied; now the log since then is received");
+                self.complete_copy().await
+            }
+            Message::Refused { reason } => Err(PeerError::Refused(reason).into()),
+            Message::Follow { .. }
+            | Message::Ack { .. }
+            | Message::Leaves { .. }
+            | Message::AskLog { .. } => Err(PeerError::UnexpectedMessage("only a replica sends that").into()),
+            Message::LogBytes { .. } | Message::OtherHistory { .. } => {
+                Err(PeerError::UnexpectedMessage("an answer without a question").into())
+            }
+        }
+    }
+
+    /// A log that has everything that was acknowledged to clients is complete again, even if it lost its end
+    /// before.
+    async fn trust_if_complete(&self, master_end: Lsn) -> Result<(), FollowError> {
+        let member = self.context.member.clone();
+        if !member.is_trusted() && member.store.is_complete() && member.written().lsn >= master_end {
+            tracing::info!("this node's log is complete again");
+            platform::spawn_blocking(move || member.set_trusted()).await?;
+        }
+        Ok(())
+    }
+
+    /// Notes that the master agreed to continue at the end of this log.
+    async fn on_streaming(&mut self) -> Result<(), FollowError> {
+        if self.copy.as_ref().is_some_and(|copy| copy.progress().is_some()) {
+            return Err(PeerError::UnexpectedMessage("log between the images").into());
+        }
+        if self.copy.is_none() && !self.context.member.store.is_complete() {
+            // Nothing had to be copied: the empty log is the beginning of the master's log.
+            let store = self.store();
+            platform::spawn_blocking(move || store.mark_complete()).await??;
+        }
+        if self.copy.is_none() {
+            (self.last_logged, self.failing_since_ms) = (None, None);
+            self.context.member.set_stream(true, 0);
+            self.set_link_state(LinkState::Streaming);
+        }
+        Ok(())
+    }
+
+    async fn append(&mut self, at: Lsn, bytes: Bytes) -> Result<(), FollowError> {
+        if self.context.member.store.must_writes_wait() {
+            self.pause(CHECKPOINT_PAUSE_MS).await?;
+        }
+        loop {
+            let (member, epoch) = (self.context.member.clone(), self.target.epoch);
+            let outcome = if bytes.len() <= SMALL_BYTES && !member.store.may_take_long() {
+                member.run_for_master(epoch, |store| store.append_received(at, &bytes))?
+            } else {
+                let copy = bytes.clone();
+                let work = move || member.run_for_master(epoch, |store| store.append_received(at, &copy));
+                platform::spawn_blocking(work).await??
+            };
+            match outcome {
+                Ok(_) => return self.complete_copy().await,
+                Err(ReceiveError::Append(AppendError::NoSpace)) => self.wait_for_space().await?,
+                Err(ReceiveError::Append(error)) => return Err(FollowError::Append(error)),
+                Err(ReceiveError::Replay(error)) => return Err(self.on_mismatch(error).await),
+            }
+        }
+    }
+
+    async fn pause(&mut self, pause_ms: u64) -> Result<(), FollowError> {
+        tokio::select! {
+            _ = self.stopped.wait_for(|stopped| *stopped) => Err(FollowError::Append(AppendError::NoSpace)),
+            () = platform::sleep_ms(pause_ms) => Ok(()),
+        }
+    }
+
+    async fn wait_for_space(&mut self) -> Result<(), FollowError> {
+        self.pause(NO_SPACE_PAUSE_MS).await?;
+        let store = self.store();
+        let work = move || store.log().write_up_to(store.log().end().lsn);
+        match platform::spawn_blocking(work).await? {
+            Ok(()) | Err(AppendError::NoSpace) => Ok(()),
+            Err(error) => Err(FollowError::Append(error)),
+        }
+    }
+
+    async fn truncate_at(&mut self, lsn: Lsn) -> Result<(), FollowError> {
+        let end = self.context.member.written();
+        match self.replace_data(move |store| store.truncate_at(lsn)).await? {
+            Ok(kept) => {
+                tracing::warn!(
+                    cut_lsn = lsn.0,
+                    end_lsn = end.lsn.0,
+                    end_epoch = end.epoch.0,
+                    kept = %kept.display(),
+                    "this node's log differs from the shard's log: its tail was set aside"
+                );
+                Ok(())
+            }
+            Err(RebuildError::Imaged { .. }) => {
+                self.copy = None;
+                self.replace_data(Store::set_aside_given_up_data).await??;
+                Err(FollowError::CannotTruncate(lsn))
+            }
+            Err(RebuildError::Append(error)) => Err(FollowError::Append(error)),
+            Err(error) => {
+                tracing::warn!(%error, "the data could not be rebuilt after the log was truncated; they are copied from the master");
+                self.start_over().await?;
+                Err(FollowError::DataMismatch(error.to_string()))
+            }
+        }
+    }
+
+    async fn begin_copy(
+        &mut self,
+        start_lsn: Lsn,
+        history: Vec<(u64, u64)>,
+        resume_slot: u16,
+    ) -> Result<(), FollowError> {
+        self.set_link_state(LinkState::Copying);
+        if self.copy.as_ref().is_some_and(|copy| copy.is_continued_by(start_lsn, resume_slot)) {
+            tracing::info!(master = %self.target.master, resume_slot, "the copy of the master's data goes on");
+            return Ok(());
+        }
+        if resume_slot > 0 {
+            self.copy = None;
+            return Err(PeerError::UnexpectedMessage("it continues a copy that was never begun").into());
+        }
+        tracing::info!(master = %self.target.master, start_lsn = start_lsn.0, "all of the master's data is copied");
+        let FollowTarget { shard, epoch, .. } = self.target;
+        let history = history.into_iter().map(|(epoch, lsn)| (Epoch(epoch), Lsn(lsn))).collect();
+        let begin = move |store: &Store| CopyIn::begin(store, shard, epoch, start_lsn, history);
+        self.copy = Some(self.replace_data(begin).await??);
+        Ok(())
+    }
+
+    async fn with_copy(
+        &mut self,
+        work: impl FnOnce(&mut CopyIn, &Store) -> Result<(), CopyInError> + Send + 'static,
+    ) -> Result<(), FollowError> {
+        let Some(mut copy) = self.copy.take() else {
+            return Err(PeerError::UnexpectedMessage("an image without a copy").into());
+        };
+        let (member, epoch) = (self.context.member.clone(), self.target.epoch);
+        let work = move || {
+            let result = member.run_for_master(epoch, |store| work(&mut copy, store));
+            (copy, result)
+        };
+        let (copy, result) = platform::spawn_blocking(work).await?;
+        match result? {
+            Ok(()) => {
+                self.copy = Some(copy);
+                Ok(())
+            }
+            // The copy is given up, since its data may be incomplete. It begins again.
+            Err(error) => {
+                self.failed_copies += 1;
+                let pause_ms = pause_before_copy_ms(self.failed_copies);
+                let (received_bytes, missing_bytes) = copy.received_and_missing_bytes();
+                tracing::warn!(%error, received_bytes, missing_bytes, pause_ms, "a copy of the master's data has failed, and begins again after a pause. If the disk is full: it needs room for about as many bytes more as were missing");
+                Err(error.into())
+            }
+        }
+    }
+
+    async fn complete_copy(&mut self) -> Result<(), FollowError> {
+        let written = self.context.member.written().lsn;
+        if !self.copy.as_ref().is_some_and(|copy| copy.is_complete_at(written)) {
+            return Ok(());
+        }
+        let Some(copy) = self.copy.take() else { return Ok(()) };
+        let store = self.store();
+        platform::spawn_blocking(move || copy.complete(&store)).await??;
+        self.failed_copies = 0;
+        tracing::info!(master = %self.target.master, lsn = written.0, "the copy is complete");
+        self.context.member.changed.notify_one();
+        self.on_streaming().await
+    }
+}
+
+#[cfg(test)]
+mod tests;

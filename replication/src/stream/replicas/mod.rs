@@ -1,0 +1,542 @@
+//! What a master knows of its replicas, and what follows from it: which part of the log is kept for them,
+//! which writes may be acknowledged to clients, which replicas should be in the in-sync set, and what clients
+//! are shown.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use holdfast_cluster::in_sync::keeper::{CommitTerms, InSyncChange, InSyncKeeper};
+use holdfast_cluster::in_sync::steadiness::{Drops, ReplicaFacts};
+use holdfast_cluster::in_sync::{Ack, Follower, OutOfSyncReason, SetChange, WriteAck};
+use holdfast_cluster::registry::shard_config::ShardRegister;
+use holdfast_ids::{CommitLimit, Lsn, NodeId};
+use holdfast_net::links::address_book::AddressBook;
+use holdfast_net::platform;
+use holdfast_net::platform::sabotage::{self, Switch};
+use holdfast_storage::log::FsyncPolicy;
+use holdfast_storage::store::{NeededByReplicas, Store};
+use parking_lot::Mutex;
+
+use crate::status::Status;
+use crate::status::replication::ReplicaInfo;
+
+/// What clients are shown of the replicas and the in-sync set.
+mod status;
+
+/// A replica that announced that it leaves counts as leaving for this time.
+const LEAVES_MS: u64 = 10_000;
+
+/// The log positions that a replica acknowledged last.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct ReplicaProgress {
+    /// End of what was handed to its kernel.
+    pub written: Lsn,
+    /// End of what is on its disk.
+    pub durable: Lsn,
+    /// End of what is applied to its slots.
+    pub applied: Lsn,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// It gets images. After them the log is sent from this LSN on.
+    Copying(Lsn),
+    Streaming,
+    Away,
+}
+
+struct Replica {
+    stage: Stage,
+    progress: ReplicaProgress,
+    heard_ms: u64,
+    /// Since when it has been at this stage.
+    since_ms: u64,
+    /// The end of the log that it still has to acknowledge, and since when it owes it.
+    unacked: Option<(Lsn, u64)>,
+    /// How long it took to acknowledge what it last owed on this connection; `None` if it has not done so
+    /// yet.
+    last_ack_took_ms: Option<u64>,
+    /// It has all images of a full copy, but not yet the log up to this LSN, which was written meanwhile.
+    completes_copy_at: Option<Lsn>,
+    /// It was told to truncate its log at this LSN, or to throw it away (zero). An acknowledgement of a
+    /// longer log is from before that.
+    truncates_at: Option<Lsn>,
+    /// The number of its connection. The late end of an older connection says nothing about a newer one.
+    connection: u64,
+    /// It announced that it leaves, and counts as leaving until then.
+    leaves_until_ms: u64,
+}
+
+impl Replica {
+    fn away(now_ms: u64) -> Self {
+        let (stage, progress) = (Stage::Away, ReplicaProgress::default());
+        Self {
+            stage,
+            progress,
+            heard_ms: now_ms,
+            since_ms: now_ms,
+            unacked: None,
+            last_ack_took_ms: None,
+            completes_copy_at: None,
+            truncates_at: None,
+            connection: 0,
+            leaves_until_ms: 0,
+        }
+    }
+
+    fn is_leaving(&self, now_ms: u64) -> bool {
+        now_ms < self.leaves_until_ms
+    }
+
+    fn acked(&self) -> Ack {
+        Ack { written_lsn: self.progress.written, durable_lsn: self.progress.durable }
+    }
+}
+
+/// What this node is to its replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReplicationRole {
+    /// Nothing may be acknowledged: the cluster is deciding which node is master.
+    Undecided,
+    /// This node is a replica itself. Its clients are shown everything that its log holds.
+    Replica,
+    /// This node is their master, with this id.
+    Master(NodeId),
+}
+
+struct State {
+    role: ReplicationRole,
+    /// The rule in force.
+    write_ack: WriteAck,
+    /// `write-ack local` was configured. It takes effect when everything logged until then is committed under
+    /// the stricter rule.
+    relax_at: Option<Lsn>,
+    replicas: BTreeMap<NodeId, Replica>,
+    /// The other members of this node's shard in the registry.
+    members: BTreeSet<NodeId>,
+    /// The in-sync set, and the changes of it that this node asked for as master.
+    keeper: InSyncKeeper,
+    /// Replicas that this node, as master, asked to have dropped from the set, and why.
+    leaving: BTreeMap<NodeId, OutOfSyncReason>,
+    /// Replicas that were dropped since this node became master, why, and when (wall clock, ms).
+    absent: BTreeMap<NodeId, (OutOfSyncReason, u64)>,
+    drops: Drops,
+    next_connection: u64,
+    /// The LSN from which each move of slots needs the log, by the move's number.
+    moves_need: BTreeMap<u64, Lsn>,
+}
+
+/// While this exists, the log is kept for a move of slots.
+pub struct KeptLog(Arc<Replicas>, u64);
+
+impl Drop for KeptLog {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        state.moves_need.remove(&self.1);
+        self.0.update(&mut state);
+    }
+}
+
+/// The replicas of this node.
+pub struct Replicas {
+    store: Arc<Store>,
+    status: Arc<Status>,
+    book: AddressBook,
+    state: Mutex<State>,
+}
+
+impl Replicas {
+    /// Without replicas. Nothing may be acknowledged yet.
+    pub fn new(store: Arc<Store>, status: Arc<Status>, book: AddressBook) -> Arc<Self> {
+        let state = State {
+            role: ReplicationRole::Undecided,
+            write_ack: WriteAck::Local,
+            relax_at: None,
+            replicas: BTreeMap::new(),
+            members: BTreeSet::new(),
+            keeper: InSyncKeeper::default(),
+            leaving: BTreeMap::new(),
+            absent: BTreeMap::new(),
+            drops: Drops::default(),
+            next_connection: 0,
+            moves_need: BTreeMap::new(),
+        };
+        let this = Self { store, status, book, state: Mutex::new(state) };
+        this.update(&mut this.state.lock());
+        Arc::new(this)
+    }
+
+    /// Sets `write-ack`. The stricter rule holds when this returns. The weaker rule holds when every write
+    /// that began under the stricter one is committed under it, so that no write becomes weaker while its
+    /// client waits.
+    pub fn set_write_ack(&self, write_ack: WriteAck) {
+        let mut state = self.state.lock();
+        let relaxes = state.write_ack == WriteAck::InSync && write_ack == WriteAck::Local;
+        if relaxes && state.role != ReplicationRole::Replica {
+            if state.relax_at.is_none() {
+                state.relax_at = Some(self.store.log().end().lsn);
+            }
+        } else {
+            (state.write_ack, state.relax_at) = (write_ack, None);
+        }
+        self.update(&mut state);
+    }
+
+    /// Takes over the shard's register. Log is kept for the other members of the shard, even while they are
+    /// away.
+    pub fn set_members(&self, members: BTreeSet<NodeId>, register: &ShardRegister) {
+        let ShardRegister { in_sync, write_ack, generation, .. } = register;
+        let mut state = self.state.lock();
+        state.replicas.retain(|node, _| members.contains(node));
+        let dropped: Vec<NodeId> = state.keeper.in_sync.difference(in_sync).copied().collect();
+        for &node in &dropped {
+            // It has to be steady again before it may rejoin.
+            if let Some(replica) = state.replicas.get_mut(&node) {
+                replica.since_ms = platform::now_ms();
+            }
+        }
+        state.note_set_change(&dropped, &members, in_sync);
+        state.keeper.follow(in_sync, *write_ack, *generation);
+        state.members = members;
+        self.update(&mut state);
+    }
+
+    /// Sets what this node is from now on. What replicas acknowledged before does not count any more.
+    pub fn set_role(&self, role: ReplicationRole) {
+        let mut state = self.state.lock();
+        state.role = role;
+        if role == ReplicationRole::Replica && state.relax_at.take().is_some() {
+            // Clients that still wait never get an answer, so there is nothing to protect.
+            state.write_ack = WriteAck::Local;
+        }
+        if role != ReplicationRole::Undecided {
+            state.replicas.clear();
+            let is_forgotten = sabotage::is_on(Switch::EarlierEpochsForgotten);
+            state.keeper.begin_epoch(if is_forgotten { Lsn::ZERO } else { self.store.log().end().lsn });
+            state.leaving.clear();
+            state.absent.clear();
+        }
+        self.update(&mut state);
+    }
+
+    /// Another node is the master. This node acknowledges nothing until it has taken its new role.
+    pub fn lose_mastership(&self) {
+        let mut state = self.state.lock();
+        if matches!(state.role, ReplicationRole::Master(_)) {
+            state.role = ReplicationRole::Undecided;
+            self.update(&mut state);
+        }
+    }
+
+    /// Counts everything up to `end` as acknowledged, because clients get their answers as soon as another
+    /// node leads after a handover.
+    pub fn count_as_acknowledged(&self, end: Lsn) {
+        self.state.lock().keeper.note_acknowledged(end);
+    }
+
+    /// End of everything that was acknowledged to clients. Only a log that has all of it is complete.
+    pub fn acknowledged_lsn(&self) -> Lsn {
+        let acknowledged_lsn = self.state.lock().keeper.acknowledged_lsn;
+        acknowledged_lsn.max(self.store.log().positions().committed_lsn())
+    }
+
+    /// Whether this node's lease lets it serve as master at this moment, so that no other node has led the
+    /// shard since its epoch began.
+    pub fn has_lease(&self) -> bool {
+        platform::now_ms() < self.status.lease_until_ms()
+    }
+
+    /// The change of the in-sync set to ask the metadata group for now, if any. Writes wait for a replica
+    /// that is to be added from here on, until [`Replicas::set_members`] brings a newer generation of the
+    /// register. A replica that has been away for `away_ms_max` is dropped even if it owes nothing. Under
+    /// `write-ack local` the set is not kept, and the register is to say so.
+    pub fn plan_in_sync_change(&self, lag_max_ms: u64, away_ms_max: u64) -> Option<InSyncChange> {
+        let mut state = self.state.lock();
+        if !matches!(state.role, ReplicationRole::Master(_)) {
+            return None;
+        }
+        if state.write_ack == WriteAck::Local {
+            let change = state.keeper.plan_local()?;
+            return Some(state.keeper.proposal(change));
+        }
+        self.update(&mut state);
+        let facts =
+            state.members.iter().filter_map(|node| Some(self.facts(*node, state.replicas.get(node)?)));
+        let followers: Vec<Follower> =
+            facts.map(|facts| state.drops.judge(&facts, lag_max_ms, away_ms_max)).collect();
+        let positions = self.store.log().positions();
+        state.keeper.note_acknowledged(positions.committed_lsn());
+        let change = state.keeper.plan(&followers, lag_max_ms);
+        // From here on writes are acknowledged by the rule that the plan needs, and everything acknowledged
+        // until now is known.
+        self.update(&mut state);
+        let may_ask = |change: &SetChange| state.keeper.may_ask(change, &followers, positions.durable_lsn());
+        let wanted = state.keeper.proposal(change.filter(may_ask)?);
+        let InSyncChange { from, to, generation, .. } = &wanted;
+        if to.len() < from.len() {
+            let why =
+                |node: &NodeId| Some((*node, self.out_of_sync_reason(*node, state.replicas.get(node)?)));
+            state.leaving = from.difference(to).filter_map(why).collect();
+            if sabotage::is_on(Switch::ShrinkBeforeCommit) {
+                state.keeper.follow(to, WriteAck::InSync, *generation);
+                self.update(&mut state);
+            }
+        }
+        Some(InSyncChange { why_dropped: state.leaving.clone(), ..wanted })
+    }
+
+    fn facts(&self, node: NodeId, replica: &Replica) -> ReplicaFacts {
+        let now_ms = platform::now_ms();
+        let stage_ms = now_ms.saturating_sub(replica.since_ms);
+        let is_streaming = replica.stage == Stage::Streaming && replica.completes_copy_at.is_none();
+        // A replica that has been behind since before this master's epoch has acknowledged nothing in time.
+        // That keeps it out of the set as well as what this node knows of earlier epochs, so both are
+        // switched off.
+        let is_forgotten = sabotage::is_on(Switch::EarlierEpochsForgotten);
+        ReplicaFacts {
+            node,
+            is_leaving: replica.is_leaving(now_ms),
+            away_ms: (replica.stage == Stage::Away).then_some(stage_ms),
+            streaming_ms: is_streaming.then_some(stage_ms),
+            owes_ms: replica.unacked.map_or(0, |(_, since_ms)| now_ms.saturating_sub(since_ms)),
+            last_ack_took_ms: if is_forgotten { Some(0) } else { replica.last_ack_took_ms },
+            may_be_promoted: self.status.may_be_promoted(node),
+            acked_lsn: acked_lsn(replica, self.is_durable()),
+        }
+    }
+
+    /// Notes that a replica is connected and continues at `written`. Returns the connection's number.
+    pub fn begin_streaming(&self, node: NodeId, written: Lsn) -> u64 {
+        self.begin_at(node, written, None)
+    }
+
+    /// Notes that a replica is connected and continues at `truncation_lsn` after it has truncated its log
+    /// there. Returns the connection's number.
+    pub fn begin_truncating(&self, node: NodeId, truncation_lsn: Lsn) -> u64 {
+        self.begin_at(node, truncation_lsn, Some(truncation_lsn))
+    }
+
+    fn begin_at(&self, node: NodeId, written: Lsn, truncates_at: Option<Lsn>) -> u64 {
+        self.status.count_catch_up(|catch_ups| catch_ups.partial += 1);
+        let progress = ReplicaProgress { written, durable: Lsn::ZERO, applied: written };
+        self.begin(node, Stage::Streaming, progress, truncates_at)
+    }
+
+    /// Notes that a replica is connected and gets a full copy, then the log from `start_lsn`. Returns the
+    /// connection's number.
+    pub fn begin_copying(&self, node: NodeId, start_lsn: Lsn) -> u64 {
+        self.begin(node, Stage::Copying(start_lsn), ReplicaProgress::default(), Some(Lsn::ZERO))
+    }
+
+    /// Counts a message of this length that is sent to a replica.
+    pub fn count_sent(&self, bytes: usize) {
+        self.status.stream_sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Counts a full copy for a replica whose own log ends at `their_end`.
+    pub fn count_full_copy(&self, their_end: Lsn) {
+        self.status.count_catch_up(|catch_ups| {
+            catch_ups.full += 1;
+            catch_ups.partial_refused += u64::from(their_end > Lsn::ZERO);
+        });
+    }
+
+    fn begin(&self, node: NodeId, stage: Stage, progress: ReplicaProgress, truncates_at: Option<Lsn>) -> u64 {
+        let mut state = self.state.lock();
+        state.next_connection += 1;
+        let connection = state.next_connection;
+        let now_ms = platform::now_ms();
+        let before = state.replicas.get(&node);
+        let unacked = before.and_then(|replica| replica.unacked);
+        let completes_copy_at =
+            before.and_then(|replica| replica.completes_copy_at).filter(|_| stage == Stage::Streaming);
+        let (heard_ms, since_ms) = (now_ms, now_ms);
+        let replica = Replica {
+            stage,
+            progress,
+            heard_ms,
+            since_ms,
+            unacked,
+            last_ack_took_ms: None,
+            completes_copy_at,
+            truncates_at,
+            connection,
+            leaves_until_ms: 0,
+        };
+        state.replicas.insert(node, replica);
+        self.update(&mut state);
+        connection
+    }
+
+    /// Notes an acknowledgement.
+    pub fn on_ack(&self, node: NodeId, connection: u64, progress: ReplicaProgress) {
+        let end = self.store.log().positions().written_lsn();
+        self.change(node, connection, |replica| {
+            replica.heard_ms = platform::now_ms();
+            if replica.truncates_at.is_some_and(|lsn| progress.written > lsn) {
+                return;
+            }
+            replica.truncates_at = None;
+            if let Stage::Copying(start_lsn) = replica.stage
+                && progress.written >= start_lsn
+            {
+                (replica.stage, replica.since_ms) = (Stage::Streaming, replica.heard_ms);
+                replica.completes_copy_at = Some(end);
+            }
+            replica.completes_copy_at = replica.completes_copy_at.filter(|&end| progress.written < end);
+            replica.progress = progress;
+        });
+    }
+
+    /// Notes a sign of life.
+    pub fn on_heartbeat(&self, node: NodeId, connection: u64) {
+        self.change(node, connection, |replica| replica.heard_ms = platform::now_ms());
+    }
+
+    /// Notes that a replica leaves, so that it is dropped from the in-sync set. If it is still there after
+    /// `LEAVES_MS`, because the cluster refused the change for which it left, it may join the set again.
+    pub fn on_leave(&self, node: NodeId, connection: u64) {
+        self.change(node, connection, |replica| replica.leaves_until_ms = platform::now_ms() + LEAVES_MS);
+    }
+
+    /// Notes that a connection ended.
+    pub fn on_disconnect(&self, node: NodeId, connection: u64) {
+        self.change(node, connection, |replica| {
+            (replica.stage, replica.since_ms) = (Stage::Away, platform::now_ms());
+        });
+    }
+
+    fn change(&self, node: NodeId, connection: u64, change: impl FnOnce(&mut Replica)) {
+        let mut state = self.state.lock();
+        if let Some(replica) = state.replicas.get_mut(&node)
+            && replica.connection == connection
+        {
+            change(replica);
+            self.update(&mut state);
+        }
+    }
+
+    /// Milliseconds since the replica's last message on this connection. `None` if it is no replica any more
+    /// or has a newer connection.
+    pub fn silent_ms(&self, node: NodeId, connection: u64) -> Option<u64> {
+        let state = self.state.lock();
+        let replica = state.replicas.get(&node).filter(|replica| replica.connection == connection)?;
+        Some(platform::now_ms().saturating_sub(replica.heard_ms))
+    }
+
+    /// Keeps the log from `lsn` on for a move of slots, as it is kept for a full copy.
+    pub fn keep_log_from(self: &Arc<Self>, lsn: Lsn) -> KeptLog {
+        let mut state = self.state.lock();
+        state.next_connection += 1;
+        let number = state.next_connection;
+        state.moves_need.insert(number, lsn);
+        self.update(&mut state);
+        KeptLog(self.clone(), number)
+    }
+
+    fn is_durable(&self) -> bool {
+        self.store.log().fsync_policy() == FsyncPolicy::Always
+    }
+
+    /// Updates the store and the server with what follows from the state.
+    fn update(&self, state: &mut State) {
+        self.note_unacked(state);
+        self.update_commit(state);
+        if state.relax_at.is_some_and(|end| self.store.log().positions().committed_lsn() >= end) {
+            (state.write_ack, state.relax_at) = (WriteAck::Local, None);
+            self.update_commit(state);
+        }
+        let copying = state.replicas.values().filter_map(|replica| match replica.stage {
+            Stage::Copying(start_lsn) => Some(start_lsn),
+            Stage::Streaming => replica.completes_copy_at.map(|_| replica.progress.written),
+            Stage::Away => None,
+        });
+        let for_full_copy = copying.chain(state.moves_need.values().copied()).min();
+        // The position of a replica that has not told one is unknown: for it as much log is kept as the limit
+        // allows.
+        let position =
+            |node: &NodeId| state.replicas.get(node).map_or(Lsn::ZERO, |replica| replica.progress.written);
+        // A new replica may follow before this node's registry has it.
+        let for_lagging_replicas = state.members.iter().chain(state.replicas.keys()).map(position).min();
+        self.store.set_needed_by_replicas(NeededByReplicas { for_full_copy, for_lagging_replicas });
+        let now_ms = platform::now_ms();
+        let infos = state.replicas.iter().filter(|(_, replica)| replica.stage != Stage::Away);
+        let infos = infos.filter_map(|(&node, replica)| {
+            Some(ReplicaInfo {
+                node,
+                address: self.book.of(node)?.data,
+                online: replica.stage == Stage::Streaming,
+                written_lsn: replica.progress.written,
+                durable_lsn: replica.progress.durable,
+                applied_lsn: replica.progress.applied,
+                lag_ms: now_ms.saturating_sub(replica.heard_ms),
+            })
+        });
+        self.status.set_replicas(infos.collect());
+    }
+
+    /// Notes since when each replica owes an acknowledgement of something written here.
+    fn note_unacked(&self, state: &mut State) {
+        if !matches!(state.role, ReplicationRole::Master(_)) {
+            return;
+        }
+        let now_ms = platform::now_ms();
+        for &node in &state.members {
+            state.replicas.entry(node).or_insert_with(|| Replica::away(now_ms));
+        }
+        let (end, is_durable) = (self.store.log().positions().written_lsn(), self.is_durable());
+        for replica in state.replicas.values_mut() {
+            let acked = acked_lsn(replica, is_durable);
+            if acked >= end {
+                (replica.unacked, replica.last_ack_took_ms) = (None, Some(0));
+            } else if replica.unacked.is_none_or(|(target, _)| acked >= target) {
+                if let Some((_, since_ms)) = replica.unacked {
+                    replica.last_ack_took_ms = Some(now_ms.saturating_sub(since_ms));
+                }
+                replica.unacked = Some((end, now_ms));
+            }
+        }
+    }
+
+    fn update_commit(&self, state: &mut State) {
+        let log = self.store.log();
+        let everything = Lsn(u64::MAX);
+        let (commit, by_disk) = match (state.role, state.write_ack) {
+            (ReplicationRole::Undecided, _) => (CommitLimit::Nothing, false),
+            (ReplicationRole::Master(_), WriteAck::Local) if self.is_durable() => {
+                (CommitLimit::Durable { others: everything }, false)
+            }
+            (ReplicationRole::Replica, _) | (ReplicationRole::Master(_), WriteAck::Local) => {
+                (CommitLimit::default(), false)
+            }
+            (ReplicationRole::Master(me), WriteAck::InSync) => {
+                let has_replicas = !state.members.is_empty();
+                let terms = CommitTerms { me, has_replicas, durable: self.is_durable() };
+                let acked = |node| state.replicas.get(&node).map(Replica::acked).unwrap_or_default();
+                let limit = state.keeper.commit_limit(&terms, acked);
+                (limit, matches!(limit, CommitLimit::Durable { .. }) && state.keeper.is_alone(me))
+            }
+        };
+        let commit = match commit {
+            CommitLimit::Written { .. } | CommitLimit::Durable { .. }
+                if sabotage::is_on(Switch::AckBeforeReplica) =>
+            {
+                CommitLimit::Written { others: everything }
+            }
+            commit => commit,
+        };
+        log.set_sync_at_once(by_disk);
+        let told = log.positions().set_commit_limit(commit);
+        state.keeper.note_acknowledged(told);
+    }
+
+    /// Takes into account what has changed elsewhere: the log's `appendfsync`, and the time.
+    pub fn refresh(&self) {
+        self.update(&mut self.state.lock());
+    }
+}
+
+fn acked_lsn(replica: &Replica, is_durable: bool) -> Lsn {
+    if is_durable { replica.progress.durable } else { replica.progress.written }
+}

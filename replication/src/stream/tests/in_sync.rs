@@ -1,0 +1,379 @@
+//! Which writes a master acknowledges while its in-sync set changes, and which changes it asks the metadata
+//! group for. The test plays the replicas.
+
+use holdfast_cluster::registry::shard_config::ShardRegister;
+use holdfast_ids::SlotSequence;
+use holdfast_storage::slots::Slot;
+
+use super::*;
+
+const LAG_MAX_MS: u64 = 100;
+/// A replica that has streamed for this time may join the set.
+const STEADY_MS: u64 = 350;
+
+fn ids(numbers: &[u8]) -> BTreeSet<NodeId> {
+    numbers.iter().map(|number| NodeId([*number; 20])).collect()
+}
+
+fn progress_at(written: Lsn) -> ReplicaProgress {
+    ReplicaProgress { written, durable: Lsn::ZERO, applied: written }
+}
+
+/// The register of the shard that node 1 leads.
+fn register(in_sync: &[u8], generation: u64) -> ShardRegister {
+    let register = ShardRegister::new(NodeId([1; 20]), Epoch(1));
+    ShardRegister { in_sync: ids(in_sync), generation, ..register }
+}
+
+/// Node 1 as master of epoch 1 with `write-ack in-sync`.
+async fn master_of(replicas: &[u8], in_sync: &[u8]) -> Node {
+    let mut master = node(1, 1 << 30).await;
+    master.replicas.set_write_ack(WriteAck::InSync);
+    master.replicas.set_members(ids(replicas), &register(in_sync, 1));
+    master.leads(1).await;
+    master
+}
+
+/// Such a master with some data, and node 2 as its in-sync replica. Both have the same data.
+async fn master_and_replica() -> (Node, Node) {
+    let master = master_of(&[2], &[1, 2]).await;
+    let mut replica = node(2, 1 << 30).await;
+    master.fill(0..10);
+    replica.follows(&master, 1).await;
+    replica.catches_up_with(&master).await;
+    (master, replica)
+}
+
+impl Node {
+    fn committed(&self) -> Lsn {
+        self.store.log().positions().committed_lsn()
+    }
+
+    fn durable(&self) -> Lsn {
+        self.store.log().positions().durable_lsn()
+    }
+
+    async fn closes_for_reset(&self) {
+        let (done, are_closed) = tokio::sync::oneshot::channel();
+        self.orders.send(RoleOrder::CloseSlots { done }).unwrap();
+        are_closed.await.unwrap();
+    }
+}
+
+async fn wait_until(what: &str, is_so: impl Fn() -> bool) {
+    let waiting = async {
+        while !is_so() {
+            platform::sleep_ms(5).await;
+        }
+    };
+    platform::within_ms(5000, waiting).await.unwrap_or_else(|| panic!("not in time: {what}"));
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn at_the_start_of_an_epoch_no_replica_that_lacks_acknowledged_writes_joins_the_set() {
+    let mut master = master_of(&[2, 3], &[1, 2]).await;
+    master.fill(0..10);
+    master.leads(2).await;
+    // Replica 2 has everything and is not back yet. Replica 3 lacks the last writes, and connects first.
+    let late = NodeId([3; 20]);
+    let connection = master.replicas.begin_streaming(late, Lsn(200));
+    platform::sleep_ms(STEADY_MS).await;
+    assert_eq!(master.committed(), Lsn::ZERO, "2 is waited for");
+    assert_eq!(master.replicas.plan_in_sync_change(60_000, 60_000), None);
+    master.replicas.on_ack(late, connection, progress_at(master.end()));
+    let wanted = master.replicas.plan_in_sync_change(60_000, 60_000).expect("it has caught up");
+    assert_eq!((wanted.from, wanted.to), (ids(&[1, 2]), ids(&[1, 2, 3])));
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn acknowledgements_before_the_replica_truncated_its_log_are_ignored() {
+    let master = master_of(&[2], &[1, 2]).await;
+    let replica = NodeId([2; 20]);
+    master.fill(0..10);
+    let connection = master.replicas.begin_truncating(replica, Lsn(100));
+    master.replicas.on_ack(replica, connection, progress_at(master.end()));
+    assert!(master.committed() < master.end(), "that is the end of its old log");
+    master.replicas.on_ack(replica, connection, progress_at(Lsn(100)));
+    master.replicas.on_ack(replica, connection, progress_at(master.end()));
+    assert_eq!(master.committed(), master.end());
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn after_a_change_to_in_sync_nothing_is_acknowledged_before_the_register_says_so() {
+    let (master, _replica) = master_and_replica().await;
+    let wanted = || master.replicas.plan_in_sync_change(60_000, 60_000).map(|wanted| wanted.write_ack);
+    wait_until("the replica has everything", || master.committed() == master.end()).await;
+    master.replicas.set_write_ack(WriteAck::Local);
+    assert_eq!(wanted(), Some(Some(WriteAck::Local)), "any member may lead from then on");
+    let register = |write_ack, generation| ShardRegister { write_ack, ..register(&[1, 2], generation) };
+    master.replicas.set_members(ids(&[2]), &register(WriteAck::Local, 2));
+    assert_eq!(wanted(), None);
+    master.replicas.set_write_ack(WriteAck::InSync);
+    let before = master.committed();
+    master.set("key", "waits");
+    platform::sleep_ms(STEADY_MS).await;
+    assert!(master.committed() <= before, "an election could still promote a member without it");
+    assert_eq!(wanted(), Some(Some(WriteAck::InSync)));
+    master.replicas.set_members(ids(&[2]), &register(WriteAck::InSync, 3));
+    wait_until("it is acknowledged", || master.committed() == master.end()).await;
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_disconnected_replica_is_dropped_from_the_set_without_any_write() {
+    let master = master_of(&[2], &[1, 2]).await;
+    let replica = NodeId([2; 20]);
+    let connection = master.replicas.begin_streaming(replica, master.end());
+    master.replicas.on_ack(replica, connection, progress_at(master.end()));
+    master.replicas.on_disconnect(replica, connection);
+    assert_eq!(master.replicas.plan_in_sync_change(60_000, 200), None);
+    platform::sleep_ms(250).await;
+    wait_until("the set without it is asked for", || {
+        master.replicas.plan_in_sync_change(60_000, 200).is_some_and(|wanted| wanted.to == ids(&[1]))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_write_does_not_wait_for_ever_for_a_replica_that_died_while_joining_the_set() {
+    let master = master_of(&[2], &[1]).await;
+    let replica = NodeId([2; 20]);
+    let connection = master.replicas.begin_streaming(replica, master.end());
+    platform::sleep_ms(STEADY_MS).await;
+    let wanted = master.replicas.plan_in_sync_change(LAG_MAX_MS, 60_000).expect("it has caught up");
+    assert_eq!(wanted.to, ids(&[1, 2]));
+    // The outcome of the change is not known, and the replica has disconnected.
+    master.replicas.on_disconnect(replica, connection);
+    master.set("key", "waits");
+    platform::sleep_ms(2 * LAG_MAX_MS).await;
+    assert!(master.committed() < master.end(), "it may be in the set");
+    let wanted = master
+        .replicas
+        .plan_in_sync_change(LAG_MAX_MS, 60_000)
+        .expect("the same set again, so that it is known");
+    assert_eq!((wanted.from, wanted.to), (ids(&[1]), ids(&[1])));
+    master.replicas.set_members(ids(&[2]), &register(&[1], 2));
+    wait_until("the write is on the disk", || master.committed() == master.end()).await;
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_master_asks_to_be_alone_in_sync_only_when_all_acknowledged_writes_are_on_its_disk() {
+    let master = master_of(&[2], &[1, 2]).await;
+    let replica = NodeId([2; 20]);
+    let connection = master.replicas.begin_streaming(replica, master.end());
+    master.fill(0..10);
+    master.replicas.on_ack(replica, connection, progress_at(master.end()));
+    let acknowledged = master.end();
+    assert_eq!(master.committed(), acknowledged);
+    assert!(master.durable() < acknowledged, "nothing was synced yet");
+    master.replicas.on_disconnect(replica, connection);
+    master.set("key", "waits");
+    platform::sleep_ms(2 * LAG_MAX_MS).await;
+    wait_until("it asks to be alone", || {
+        let wanted = master.replicas.plan_in_sync_change(LAG_MAX_MS, 60_000);
+        assert!(
+            wanted.is_none() || master.durable() >= acknowledged,
+            "it would vouch for what a power cut takes"
+        );
+        wanted.is_some_and(|wanted| wanted.to == ids(&[1]))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_replica_that_dropped_its_data_is_untrusted_until_it_has_all_of_them_again() {
+    let (mut master, mut replica) = (node(1, 1 << 30).await, node(2, 1 << 30).await);
+    master.leads(1).await;
+    master.fill(0..100);
+    replica.follows(&master, 1).await;
+    replica.catches_up_with(&master).await;
+    let is_trusted = |replica: &Node| replica.member.positions(platform::now_ms()).trusted;
+    wait_until("it has everything", || is_trusted(&replica)).await;
+    replica.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(2) }).await;
+    replica.store.restart_as_empty_member(replica.id, SHARD, Lsn::ZERO, Vec::new()).unwrap();
+    // As it is when the master's log is sent from its beginning.
+    replica.store.mark_complete().unwrap();
+    assert!(!is_trusted(&replica), "it could win an election with a part of the data");
+    replica.follows(&master, 2).await;
+    master.leads(2).await;
+    replica.catches_up_with(&master).await;
+    wait_until("it has everything again", || is_trusted(&replica)).await;
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_member_that_an_election_fences_syncs_its_log_at_once() {
+    let mut member = node(1, 1 << 30).await;
+    let began_ms = platform::now_ms();
+    for epoch in [1, 3, 5, 7] {
+        member.leads(epoch).await;
+        member.fill(0..10);
+        member.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(epoch + 1) }).await;
+        wait_until("its log is synced", || member.durable() == member.end()).await;
+    }
+    // Without an election the log is synced a second after the last sync.
+    assert!(platform::now_ms() - began_ms < 2500);
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_leaving_replica_is_dropped_as_soon_as_the_masters_disk_has_all_acknowledged_writes() {
+    let (master, replica) = master_and_replica().await;
+    let acknowledged = master.end();
+    assert_eq!(
+        (master.committed(), master.replicas.plan_in_sync_change(60_000, 60_000)),
+        (acknowledged, None)
+    );
+    replica.member.leave_requested.notify_waiters();
+    wait_until("the master asks for the set without it", || {
+        let wanted = master.replicas.plan_in_sync_change(60_000, 60_000);
+        assert!(wanted.is_none() || master.durable() >= acknowledged);
+        wanted.is_some_and(|wanted| wanted.to == ids(&[1]))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn writes_held_for_a_handover_count_as_acknowledged() {
+    let mut master = master_of(&[2], &[1, 2]).await;
+    master.fill(0..10);
+    assert!(master.replicas.acknowledged_lsn() < master.end(), "2 has nothing yet");
+    master.run_order(RoleOrder::Pause { epoch: Epoch(2) }).await;
+    assert_eq!(master.replicas.acknowledged_lsn(), master.end());
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_failed_reset_opens_no_slots_during_a_handover_or_an_election() {
+    let mut master = node(1, 1 << 30).await;
+    master.leads(1).await;
+    master.run_order(RoleOrder::Pause { epoch: Epoch(2) }).await;
+    let store = master.store.clone();
+    let is_open = || store.slots().are_open_to_commands();
+    master.orders.send(RoleOrder::Reopen).unwrap();
+    platform::sleep_ms(100).await;
+    assert!(!is_open(), "another node may lead already");
+    master.orders.send(RoleOrder::Resume).unwrap();
+    wait_until("the handover is over", is_open).await;
+    store.slots().close_to_commands();
+    master.orders.send(RoleOrder::Reopen).unwrap();
+    wait_until("the slots open again", is_open).await;
+    master.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(3) }).await;
+    master.orders.send(RoleOrder::Reopen).unwrap();
+    platform::sleep_ms(100).await;
+    assert!(!is_open(), "an election is under way");
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn slots_stay_closed_during_a_reset_when_a_handover_ends_and_in_a_new_role() {
+    let mut master = node(1, 1 << 30).await;
+    master.leads(1).await;
+    master.run_order(RoleOrder::Pause { epoch: Epoch(2) }).await;
+    let store = master.store.clone();
+    let is_open = || store.slots().are_open_to_commands();
+    master.closes_for_reset().await;
+    master.orders.send(RoleOrder::Resume).unwrap();
+    // Orders are carried out one after the other.
+    master.leads(3).await;
+    assert!(!is_open(), "the reset would throw away what is written now");
+    master.orders.send(RoleOrder::Reopen).unwrap();
+    wait_until("the reset has failed", is_open).await;
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_reset_ends_a_handover_that_was_under_way() {
+    let mut master = node(1, 1 << 30).await;
+    master.leads(1).await;
+    master.run_order(RoleOrder::Pause { epoch: Epoch(2) }).await;
+    let (done, is_done) = tokio::sync::oneshot::channel();
+    master.orders.send(RoleOrder::Reset { node: master.id, shard: SHARD, done }).unwrap();
+    is_done.await.unwrap().unwrap();
+    assert!(!master.holds_writes.load(Ordering::Relaxed), "clients would wait for the end of the handover");
+    master.leads(1).await;
+    let store = master.store.clone();
+    let is_open = || store.slots().are_open_to_commands();
+    assert!(is_open());
+    master.closes_for_reset().await;
+    master.orders.send(RoleOrder::Reopen).unwrap();
+    wait_until("the second reset has failed", is_open).await;
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_reset_does_not_wait_for_a_checkpoint_that_waits_for_former_members() {
+    let master = master_of(&[2], &[1, 2]).await;
+    master.set("key", "node 2 does not have this");
+    let store = master.store.clone();
+    let checkpoint = tokio::task::spawn_blocking(move || store.checkpoint());
+    platform::sleep_ms(100).await;
+    let (done, is_done) = tokio::sync::oneshot::channel();
+    master.orders.send(RoleOrder::Reset { node: master.id, shard: SHARD, done }).unwrap();
+    let reset = platform::within_ms(5000, is_done).await;
+    assert!(matches!(reset, Some(Ok(Ok(())))), "{reset:?}");
+    assert!(checkpoint.await.unwrap().is_err(), "its images would be of data that are gone");
+}
+
+/// Two threads: if the replica's log waited for the read, the test would stand still with it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_are_acknowledged_while_a_client_of_an_in_sync_replica_reads_for_long() {
+    let (master, replica) = master_and_replica().await;
+    let mut scratch = Scratch::default();
+    let read = replica.store.lock(&[SlotId::of_key(b"key1")], 1, &mut scratch);
+    for value in ["new", "newer"] {
+        master.set("key1", value);
+        wait_until("the write is acknowledged", || master.committed() == master.end()).await;
+    }
+    let applied = || master.status.replicas().first().map(|replica| replica.applied_lsn);
+    assert!(applied() < Some(master.end()), "WAIT would count a replica whose clients do not see the write");
+    let reported = || replica.member.positions(platform::now_ms()).applied_lsn;
+    assert!(reported() < master.end(), "the replica would take over while it cannot serve");
+    drop(read);
+    wait_until("the replica has applied it", || replica.store.digest() == master.store.digest()).await;
+    wait_until("the master knows that", || applied() == Some(master.end())).await;
+    assert_eq!(reported(), master.end());
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn what_a_replica_still_receives_while_it_becomes_master_is_applied_before_it_leads() {
+    let (master, mut replica) = master_and_replica().await;
+    replica.run_order(RoleOrder::Fence { shard: SHARD, epoch: Epoch(2) }).await;
+    master.set("key1", "new");
+    let (at, mut records) = (replica.end(), Vec::new());
+    master.store.log().read_chunk(at, 1 << 20, &mut records).unwrap();
+    // The connection to the master has ended. Another thread still works on what came last.
+    let (begun, begins) = std::sync::mpsc::channel();
+    let (go_on, goes_on) = std::sync::mpsc::channel::<()>();
+    let member = replica.member.clone();
+    let work = std::thread::spawn(move || {
+        member.run_for_master(Epoch(2), |store| {
+            begun.send(()).unwrap();
+            goes_on.recv().unwrap();
+            store.append_received(at, &records)
+        })
+    });
+    begins.recv().unwrap();
+    replica.orders.send(RoleOrder::Role { shard: SHARD, epoch: Epoch(3), role: Role::Master }).unwrap();
+    // By then the follower has ended, and the fence waits for that thread.
+    platform::sleep_ms(200).await;
+    let mut scratch = Scratch::default();
+    let read = replica.store.lock(&[SlotId::of_key(b"key1")], 1, &mut scratch);
+    go_on.send(()).unwrap();
+    work.join().unwrap().unwrap().unwrap();
+    drop(read);
+    platform::within_ms(5000, replica.done.recv()).await.expect("it leads").unwrap();
+    assert_eq!(replica.store.digest(), master.store.digest());
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_replica_that_could_not_apply_a_record_leads_with_all_of_its_log() {
+    let (master, mut replica) = master_and_replica().await;
+    let mut scratch = Scratch::default();
+    let read = replica.store.lock(&[SlotId::of_key(b"key1")], 1, &mut scratch);
+    master.set("key1", "new");
+    master.set("key2", "new");
+    wait_until("the replica's log has both", || replica.end() == master.end()).await;
+    // The slot of the second key loses its data, so that the record does not fit.
+    let lose = |slot: &mut Slot| slot.begin_load(SlotSequence::ZERO, Lsn::ZERO);
+    replica.store.slots().with(SlotId::of_key(b"key2"), lose);
+    replica.orders.send(RoleOrder::Role { shard: SHARD, epoch: Epoch(2), role: Role::Master }).unwrap();
+    let is_following = || replica.member.positions(platform::now_ms()).stream_down_ms == 0;
+    wait_until("it has stopped following", || !is_following()).await;
+    drop(read);
+    platform::within_ms(5000, replica.done.recv()).await.expect("it leads").unwrap();
+    assert_eq!(replica.store.digest(), master.store.digest());
+}

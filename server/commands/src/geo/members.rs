@@ -1,0 +1,100 @@
+//! Commands that store and read the positions of members: GEOADD GEOPOS GEOHASH GEODIST.
+
+use holdfast_protocol::command_table::arguments::is;
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::resp::ReplyWriter;
+use holdfast_storage::types::SortedSet;
+
+use super::arguments::{position, unit_m};
+use super::cell::GeoPosition;
+use super::shape::distance_m;
+use crate::context::{CommandResult, DataContext, TypedValues};
+use crate::sorted_sets::{AddOptions, add_members};
+
+/// GEOADD key [NX|XX] [CH] longitude latitude member [longitude latitude member …]
+pub fn geoadd(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let mut options = AddOptions::default();
+    let mut triples = &arguments[2..];
+    while let Some((word, rest)) = triples.split_first() {
+        let option = match () {
+            () if is(word, "NX") => &mut options.only_new,
+            () if is(word, "XX") => &mut options.only_existing,
+            () if is(word, "CH") => &mut options.count_changes,
+            () => break,
+        };
+        *option = true;
+        triples = rest;
+    }
+    if triples.is_empty() || triples.len() % 3 != 0 || options.only_new && options.only_existing {
+        return Err(CommandError::Syntax);
+    }
+    let entries =
+        triples.chunks_exact(3).map(|triple| Ok((position(triple[0], triple[1])?.score(), triple[2])));
+    let entries = entries.collect::<CommandResult<Vec<_>>>()?;
+    add_members(data, reply, arguments[1], &options, &entries)
+}
+
+/// The position of a member.
+pub fn position_of(set: &SortedSet, member: &[u8]) -> Option<GeoPosition> {
+    set.score(member).map(GeoPosition::of_score)
+}
+
+/// GEOPOS key [member …]
+pub fn geopos(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let set = data.sorted_set(arguments[1])?;
+    reply.array(arguments.len() - 2);
+    for member in &arguments[2..] {
+        match set.and_then(|set| position_of(set, member)) {
+            Some(position) => reply_position(reply, position),
+            None => reply.null_array(),
+        }
+    }
+    Ok(())
+}
+
+/// GEOHASH key [member …]
+pub fn geohash(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let set = data.sorted_set(arguments[1])?;
+    reply.array(arguments.len() - 2);
+    for member in &arguments[2..] {
+        let letters = set.and_then(|set| position_of(set, member)).map(GeoPosition::letters);
+        reply.bulk_or_null(letters.as_ref().map(<[u8; 11]>::as_slice));
+    }
+    Ok(())
+}
+
+/// GEODIST key member member [M|KM|FT|MI]
+pub fn geodist(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let unit_m = match &arguments[4..] {
+        [] => 1.0,
+        [unit] => unit_m(unit)?,
+        _ => return Err(CommandError::Syntax),
+    };
+    let set = data.sorted_set(arguments[1])?;
+    let position = |member: &[u8]| set.and_then(|set| position_of(set, member));
+    match position(arguments[2]).zip(position(arguments[3])) {
+        Some((from, to)) => reply_distance(reply, distance_m(from, to) / unit_m),
+        None => reply.null(),
+    }
+    Ok(())
+}
+
+/// Writes longitude and latitude, each with up to 17 digits after the decimal point.
+pub fn reply_position(reply: &mut ReplyWriter<'_>, position: GeoPosition) {
+    reply.array(2);
+    for degrees in [position.longitude, position.latitude] {
+        let text = format!("{degrees:.17}");
+        reply.double_text(text.trim_end_matches('0').trim_end_matches('.').as_bytes());
+    }
+}
+
+/// Writes a distance with four digits after the decimal point, always as a string.
+pub fn reply_distance(reply: &mut ReplyWriter<'_>, distance: f64) {
+    let ten_thousandths = (distance * 10_000.0).round_ties_even() as u64;
+    let (whole, rest) = (ten_thousandths / 10_000, ten_thousandths % 10_000);
+    reply.bulk(format!("{whole}.{rest:04}").as_bytes());
+}

@@ -1,0 +1,216 @@
+//! Commands that work on all slots: KEYS SCAN RANDOMKEY DBSIZE FLUSHALL FLUSHDB SWAPDB. FLUSHALL, FLUSHDB and
+//! SWAPDB hold all slots. The others hold none outside a transaction: each slot is locked only while it is
+//! read.
+
+use holdfast_ids::{SLOT_COUNT, SlotId};
+use holdfast_protocol::command_table::arguments::{cursor, is, within};
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::glob;
+use holdfast_protocol::resp::Arguments;
+use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::types::ValueRef;
+use holdfast_storage::types::key_hash::CURSOR_BITS;
+
+use crate::context::{CommandResult, DataContext};
+use crate::scan::{ScanOptions, Scanned, reply_page};
+
+/// DBSIZE
+pub fn dbsize(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { data, reply, .. } = context;
+    reply.integer(data.key_count() as i64);
+    Ok(())
+}
+
+/// FLUSHALL [ASYNC|SYNC]: all databases
+pub fn flushall(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    check_how(arguments)?;
+    SlotId::all().for_each(|slot| data.flush_all_databases(slot));
+    reply.ok();
+    Ok(())
+}
+
+/// FLUSHDB [ASYNC|SYNC]: the client's database
+pub fn flushdb(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    check_how(arguments)?;
+    for slot in SlotId::all() {
+        data.flush_slot(slot);
+    }
+    reply.ok();
+    Ok(())
+}
+
+fn check_how(arguments: Arguments<'_>) -> CommandResult {
+    match &arguments[1..] {
+        [] => Ok(()),
+        [word] if is(word, "ASYNC") || is(word, "SYNC") => Ok(()),
+        _ => Err(CommandError::Syntax),
+    }
+}
+
+/// SWAPDB index index: clients that use one of the databases then see the keys of the other
+pub fn swapdb(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, databases, .. } = context;
+    let text = |text: &'static str| CommandError::Text(text.into());
+    if databases.in_cluster {
+        return Err(text("ERR SWAPDB is not allowed in cluster mode"));
+    }
+    within_int(arguments[1]).ok_or(text("ERR invalid first DB index"))?;
+    within_int(arguments[2]).ok_or(text("ERR invalid second DB index"))?;
+    let (one, other) = (databases.parse_id(arguments[1])?, databases.parse_id(arguments[2])?);
+    SlotId::all().for_each(|slot| data.swap_databases(slot, one, other));
+    reply.ok();
+    Ok(())
+}
+
+fn within_int(text: &[u8]) -> Option<i64> {
+    within(text, i32::MIN.into()..=i32::MAX.into()).ok()
+}
+
+/// KEYS pattern
+pub fn keys(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let (pattern, now_ms) = (arguments[1], data.now_ms());
+    let everything = pattern == b"*";
+    let start = reply.begin_aggregate();
+    let mut found = 0;
+    for slot in SlotId::all() {
+        data.visit(slot, |keyspace| {
+            keyspace.for_each(|key, _, expiry_ms| {
+                let exists = expiry_ms.is_none_or(|at_ms| at_ms > now_ms);
+                if exists && (everything || glob::matches(pattern, key)) {
+                    reply.bulk(key);
+                    found += 1;
+                }
+            });
+        });
+    }
+    reply.end_array(start, found);
+    Ok(())
+}
+
+/// Number of random attempts of RANDOMKEY. If each of them hits an expired key, it takes the first key that
+/// it finds.
+const RANDOM_KEY_TRIES: usize = 10;
+
+/// RANDOMKEY
+pub fn randomkey(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { data, reply, rng, .. } = context;
+    let now_ms = data.now_ms();
+    let by_lot = (0..RANDOM_KEY_TRIES).find_map(|_| random_key(data, rng));
+    let found = by_lot.or_else(|| {
+        SlotId::all()
+            .find_map(|slot| data.visit(slot, |keyspace| keyspace.random_key(rng, now_ms).map(Box::from)))
+    });
+    reply.bulk_or_null(found.as_deref());
+    Ok(())
+}
+
+/// A random key. All keys are equally likely. `None` when there are none, or when the chosen one has expired.
+fn random_key(data: &LockedSlots<'_>, rng: &mut fastrand::Rng) -> Option<Box<[u8]>> {
+    let now_ms = data.now_ms();
+    let mut left = rng.u64(0..data.key_count().max(1));
+    SlotId::all()
+        .find_map(|slot| {
+            data.visit(slot, |keyspace| match left.checked_sub(keyspace.len() as u64) {
+                Some(after) => {
+                    left = after;
+                    None
+                }
+                None => Some(keyspace.random_key(rng, now_ms).map(Box::from)),
+            })
+        })
+        .flatten()
+}
+
+/// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
+pub fn scan(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let position = ScanPosition::of_cursor(cursor(arguments[1])?);
+    let scan = ScanOptions::parse(arguments, 2, Scanned::Keys)?;
+    let now_ms = data.now_ms();
+    reply_page(reply, |page| {
+        walk(data, position, scan.count, |key, value, expiry_ms| {
+            let exists = expiry_ms.is_none_or(|at_ms| at_ms > now_ms);
+            if exists && scan.wants_key(key, value) {
+                page.push(key);
+            }
+        })
+        .cursor()
+    });
+    Ok(())
+}
+
+/// The position of a SCAN: a slot, and the cursor within the slot's key table.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct ScanPosition {
+    /// [`SLOT_COUNT`] at the end of the scan.
+    slot: u16,
+    inner: u64,
+}
+
+impl ScanPosition {
+    const SLOT_BITS: u32 = SLOT_COUNT.trailing_zeros();
+
+    /// The slot is in the lowest bits, so that a scan of few keys has short cursors. As in Redis, a cursor
+    /// that no scan has returned still leads to some position.
+    fn of_cursor(cursor: u64) -> Self {
+        Self { slot: (cursor % u64::from(SLOT_COUNT)) as u16, inner: cursor >> Self::SLOT_BITS }
+    }
+
+    /// The cursor for clients. It is 0 at the beginning of a scan and at its end.
+    fn cursor(self) -> u64 {
+        // Clients may keep the cursor as a double.
+        const { assert!(CURSOR_BITS + Self::SLOT_BITS <= f64::MANTISSA_DIGITS) };
+        if self.slot == SLOT_COUNT { 0 } else { self.inner << Self::SLOT_BITS | u64::from(self.slot) }
+    }
+}
+
+/// Visits keys from `place` on until it has seen `count` of them. Returns the position at which to continue.
+fn walk(
+    data: &LockedSlots<'_>,
+    mut position: ScanPosition,
+    count: usize,
+    mut visit: impl FnMut(&[u8], ValueRef<'_>, Option<u64>),
+) -> ScanPosition {
+    let mut seen = 0;
+    while seen < count
+        && let Some(slot) = SlotId::new(position.slot)
+    {
+        position.inner = data.visit(slot, |keyspace| {
+            if keyspace.is_empty() {
+                return 0;
+            }
+            keyspace.scan(position.inner, count - seen, |key, value, expiry_ms| {
+                seen += 1;
+                visit(key, value, expiry_ms);
+            })
+        });
+        if position.inner == 0 {
+            position.slot += 1;
+        }
+    }
+    position
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cursor_gives_back_its_position_and_only_the_end_is_zero() {
+        for position in [
+            ScanPosition { slot: 0, inner: 1 },
+            ScanPosition { slot: 1, inner: 0 },
+            ScanPosition { slot: SLOT_COUNT - 1, inner: 0 },
+            ScanPosition { slot: SLOT_COUNT - 1, inner: (1 << CURSOR_BITS) - 1 },
+        ] {
+            let cursor = position.cursor();
+            assert!(cursor > 0 && cursor < 1 << 53);
+            assert_eq!(ScanPosition::of_cursor(cursor), position);
+        }
+        assert_eq!(ScanPosition::of_cursor(0), ScanPosition { slot: 0, inner: 0 });
+        assert_eq!(ScanPosition { slot: SLOT_COUNT, inner: 0 }.cursor(), 0);
+    }
+}

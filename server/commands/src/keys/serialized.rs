@@ -1,0 +1,91 @@
+//! DUMP RESTORE RESTORE-ASKING: values in Redis's own format.
+
+use holdfast_protocol::command_table::arguments::{OptionReader, integer};
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
+use holdfast_storage::rdb;
+use holdfast_storage::types::value_format;
+
+use crate::context::{CommandResult, DataContext, whole};
+
+/// DUMP key
+pub fn dump(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let value = whole(data.get(arguments[1]))?;
+    let payload = value.and_then(|value| rdb::write(value, data.now_ms()));
+    reply.bulk_or_null(payload.as_deref());
+    Ok(())
+}
+
+/// The options of RESTORE, besides key, time to live and payload.
+#[derive(Default)]
+struct RestoreOptions {
+    replaces: bool,
+    /// Whether the time to live is a point in time on the wall clock.
+    is_absolute: bool,
+    idle_seconds: Option<u64>,
+    frequency: Option<u8>,
+}
+
+impl RestoreOptions {
+    fn parse(arguments: &[&[u8]]) -> CommandResult<Self> {
+        let mut this = Self::default();
+        let mut options = OptionReader::after(arguments, 4);
+        while options.next_word().is_some() {
+            let has_value = options.remaining() > 0;
+            if options.is("REPLACE") {
+                this.replaces = true;
+            } else if options.is("ABSTTL") {
+                this.is_absolute = true;
+            } else if options.is("IDLETIME") && has_value && this.frequency.is_none() {
+                let text = "ERR Invalid IDLETIME value, must be >= 0";
+                this.idle_seconds = Some(up_to(options.integer()?, u64::MAX, text)?);
+            } else if options.is("FREQ") && has_value && this.idle_seconds.is_none() {
+                let text = "ERR Invalid FREQ value, must be >= 0 and <= 255";
+                this.frequency = Some(up_to(options.integer()?, u8::MAX.into(), text)? as u8);
+            } else {
+                return Err(CommandError::Syntax);
+            }
+        }
+        Ok(this)
+    }
+}
+
+fn up_to(number: i64, most: u64, refusal: &'static str) -> CommandResult<u64> {
+    u64::try_from(number).ok().filter(|number| *number <= most).ok_or(CommandError::Text(refusal.into()))
+}
+
+/// RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
+pub fn restore(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let (key, options) = (arguments[1], RestoreOptions::parse(arguments)?);
+    let exists = data.get(key).is_some();
+    if exists && !options.replaces {
+        return Err(CommandError::Text("BUSYKEY Target key name already exists.".into()));
+    }
+    let ttl_ms = up_to(integer(arguments[2])?, u64::MAX, "ERR Invalid TTL value, must be >= 0")?;
+    let value = rdb::read(arguments[3]).map_err(|fault| CommandError::Text(format!("ERR {fault}").into()))?;
+    let expiry = match ttl_ms {
+        0 => Expiry::Clear,
+        at_ms if options.is_absolute => Expiry::At(at_ms),
+        ttl_ms => Expiry::At(data.now_ms().saturating_add(ttl_ms)),
+    };
+    if matches!(expiry, Expiry::At(at_ms) if at_ms <= data.now_ms()) {
+        if exists {
+            data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+        }
+    } else {
+        let mut bytes = Vec::new();
+        value_format::encode(value.as_ref(), &mut bytes);
+        drop(value);
+        data.mutate(&Mutation::Restore { key: key.into(), value: bytes.into(), expiry });
+        if let Some(seconds) = options.idle_seconds {
+            data.keyspace(key).set_idle_seconds(key, seconds);
+        }
+        if let Some(frequency) = options.frequency {
+            data.keyspace(key).set_frequency(key, frequency);
+        }
+    }
+    reply.ok();
+    Ok(())
+}

@@ -1,0 +1,57 @@
+//! Commands that move an element from one list to another: LMOVE RPOPLPUSH.
+
+use holdfast_protocol::resp::{Arguments, ReplyWriter};
+use holdfast_storage::mutation::{ListEnd, Mutation, SmallList};
+use holdfast_storage::slots::LockedSlots;
+
+use super::end::end_of;
+use crate::context::{CommandResult, DataContext, TypedValues};
+
+/// LMOVE source destination LEFT|RIGHT LEFT|RIGHT
+pub fn lmove(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let (from, to) = (end_of(context.arguments[3])?, end_of(context.arguments[4])?);
+    transfer_or_nothing(context, from, to)
+}
+
+/// RPOPLPUSH source destination
+pub fn rpoplpush(context: &mut DataContext<'_, '_>) -> CommandResult {
+    transfer_or_nothing(context, ListEnd::Right, ListEnd::Left)
+}
+
+fn transfer_or_nothing(context: &mut DataContext<'_, '_>, from: ListEnd, to: ListEnd) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    if !transfer(data, reply, arguments, from, to)? {
+        reply.null();
+    }
+    Ok(())
+}
+
+/// Moves an element from the list `arguments[1]` to the list `arguments[2]` and replies with it. Returns
+/// `false`, and writes no reply, when the source list is missing.
+pub fn transfer(
+    data: &mut LockedSlots<'_>,
+    reply: &mut ReplyWriter<'_>,
+    arguments: Arguments<'_>,
+    from: ListEnd,
+    to: ListEnd,
+) -> CommandResult<bool> {
+    let (source, destination) = (arguments[1], arguments[2]);
+    let Some(list) = data.list(source)? else { return Ok(false) };
+    data.list(destination)?;
+    let element = match from {
+        ListEnd::Left => list.get(0),
+        ListEnd::Right => list.get(list.len() - 1),
+    };
+    let element = element.expect("a list is never empty").to_vec();
+    reply.bulk(&element);
+    if source == destination && (list.len() == 1 || from == to) {
+        // The element stays where it is. Popping it would delete a list that has no other, and the key's
+        // expiry time with it.
+        return Ok(true);
+    }
+    data.mutate_all(&[
+        Mutation::ListPop { key: source.into(), end: from, count: 1 },
+        Mutation::ListPush { key: destination.into(), end: to, values: SmallList::one(element.into()) },
+    ]);
+    Ok(true)
+}

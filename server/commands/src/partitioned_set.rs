@@ -1,0 +1,297 @@
+//! FORMAT: how a partitioned sorted set is stored. The client's key has a directory in place of members. The
+//! members are in parts, which are ordinary sorted sets. Each part is in a slot of its own, in a database
+//! that no client can select. So all of it is logged, replicated and moved with its slots like any other
+//! data.
+//!
+//! ```text
+//! in the slot and database of the key
+//!   key             sorted set with one member at score -0: NUL "partitioned 1 " id " " parts, then " alias" if it is a further name of the set
+//! in the slot of the key, in DatabaseId::PARTS
+//!   {tag}set:id     parts: the set exists as long as a key of this slot has its directory; after that its parts are deleted
+//! in the slot of each part, in DatabaseId::PARTS
+//!   {tag}part:id    sorted set: the members of this part; no key while it has none
+//!   {tag}open:id    a number: the part may be used. The number differs each time that the part is opened
+//!
+//! id      32 hexadecimal digits, random. Only a set that comes back from a backup has an id that was used before
+//! parts   number of parts, decimal
+//! tag     the lowest decimal number that hashes to the slot
+//! ```
+//!
+//! A command for a part is refused if the part is not open. So a directory that a node remembers has no
+//! effect after the set was deleted.
+//!
+//! Clients cannot store the score -0: it becomes 0 (`stored` in `commands/src/sorted_sets/range.rs`, and
+//! RESTORE). So no member of a client's set is taken for a directory.
+
+use std::fmt;
+use std::sync::LazyLock;
+
+use fastrand::Rng;
+use holdfast_ids::{SLOT_COUNT, SlotId};
+use holdfast_storage::keyspace::Keyspace;
+use holdfast_storage::types::{SortedSet, ValueRef};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Number of parts of a new set. It can be divided by 2, 3, 4, 5, 6, 10, 12, 15, 20, 30 and 60 masters.
+pub const PART_COUNT: usize = 60;
+
+/// The score of a directory's member.
+pub const DIRECTORY_SCORE: f64 = -0.0;
+/// A directory's member begins with these bytes.
+const MARK: &str = "\0partitioned ";
+const VERSION: &str = "1";
+
+/// For each slot, the lowest number whose decimal digits hash to it.
+static TAGS: LazyLock<Box<[u32]>> = LazyLock::new(|| {
+    const NONE: u32 = u32::MAX;
+    let mut tags = vec![NONE; usize::from(SLOT_COUNT)].into_boxed_slice();
+    let mut left = tags.len();
+    for number in 0..NONE {
+        let tag = &mut tags[SlotId::of_key(itoa::Buffer::new().format(number).as_bytes()).index()];
+        if *tag == NONE {
+            *tag = number;
+            left -= 1;
+        }
+        if left == 0 {
+            break;
+        }
+    }
+    tags
+});
+
+/// A number whose decimal digits hash to the slot.
+pub fn tag_of(slot: SlotId) -> u32 {
+    TAGS[slot.index()]
+}
+
+/// The id of a partitioned sorted set.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct SetId(pub u128);
+
+impl fmt::Display for SetId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+/// Whether these are the digits of an id.
+fn is_id(text: &[u8]) -> bool {
+    text.len() == 32 && text.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+/// A key of a set in a slot.
+fn key_in(slot: SlotId, kind: &str, id: &str) -> Vec<u8> {
+    let mut tag = itoa::Buffer::new();
+    ["{", tag.format(tag_of(slot)), "}", kind, ":", id].concat().into_bytes()
+}
+
+impl SetId {
+    fn parse(text: &str) -> Option<Self> {
+        u128::from_str_radix(text, 16).ok().filter(|_| is_id(text.as_bytes())).map(Self)
+    }
+
+    /// The key that stands for the set in the slot of its name.
+    pub fn set_key(self, slot: SlotId) -> Vec<u8> {
+        key_in(slot, "set", &self.to_string())
+    }
+
+    /// The id in a key that [`Self::set_key`] made.
+    pub fn of_set_key(key: &[u8]) -> Option<Self> {
+        let (_, id) = std::str::from_utf8(key).ok()?.split_once("}set:")?;
+        Self::parse(id)
+    }
+
+    /// Whether this value names the set. Further names do not count.
+    pub fn is_named_by(self, value: Option<ValueRef<'_>>) -> bool {
+        Directory::of_value(value).is_some_and(|directory| directory.id == self && !directory.is_alias)
+    }
+}
+
+/// Shows the keys that name sets, among these keys of a slot. Further names are left out. An expired key
+/// counts until it is deleted.
+pub fn for_each_name(keys: &Keyspace, mut show: impl FnMut(SetId, &[u8])) {
+    keys.for_each(|key, value, _| {
+        if let Some(Directory { id, is_alias: false, .. }) = Directory::of_value(Some(value)) {
+            show(id, key);
+        }
+    });
+}
+
+/// Where the members of a partitioned sorted set are.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Directory {
+    /// The set.
+    pub id: SetId,
+    /// Number of its parts.
+    pub parts: usize,
+    /// The key is a further name of the set. The set does not depend on it.
+    pub is_alias: bool,
+}
+
+impl Directory {
+    /// The directory of a new set.
+    pub fn new(id: SetId) -> Self {
+        Self { id, parts: PART_COUNT, is_alias: false }
+    }
+
+    /// The member that stands for the directory.
+    pub fn to_member(self) -> Vec<u8> {
+        let alias = if self.is_alias { " alias" } else { "" };
+        format!("{MARK}{VERSION} {} {}{alias}", self.id, self.parts).into_bytes()
+    }
+
+    /// Reads what [`Self::to_member`] returned. `None` if another version has written it.
+    pub fn of_member(member: &[u8]) -> Option<Self> {
+        let text = std::str::from_utf8(member).ok()?.strip_prefix(MARK)?;
+        let words: Vec<&str> = text.split(' ').collect();
+        let (id, parts, is_alias) = match *words {
+            [VERSION, id, parts] => (id, parts, false),
+            [VERSION, id, parts, "alias"] => (id, parts, true),
+            _ => return None,
+        };
+        let parts = parts.parse().ok().filter(|parts| (1..=usize::from(SLOT_COUNT)).contains(parts))?;
+        Some(Self { id: SetId::parse(id)?, parts, is_alias })
+    }
+
+    /// The directory in a key's value, if it is one that this version knows.
+    pub fn of_value(value: Option<ValueRef<'_>>) -> Option<Self> {
+        match value {
+            Some(ValueRef::SortedSet(set)) if is_directory(set) => Self::of_member(set.nth(0)?.0),
+            _ => None,
+        }
+    }
+
+    /// The slot of a part. The parts are at equal distances, so that masters with equally many slots have
+    /// equally many parts. The first one is not near the borders between such masters. Its exact slot depends
+    /// on the id, so that different sets use different slots.
+    pub fn slot(self, part: usize) -> SlotId {
+        /// The distance of two parts.
+        const WHOLE: u64 = 1 << 16;
+        let offset = WHOLE / 10 + u64::from(self.id.0 as u16) * 8 / 10;
+        let slot = (part as u64 * WHOLE + offset) * u64::from(SLOT_COUNT) / (self.parts as u64 * WHOLE);
+        SlotId::new(slot as u16).expect("the offset is below one distance")
+    }
+
+    /// The part that has this member. The id is part of the hash, so that clients cannot choose members for a
+    /// single part.
+    pub fn part_of(self, member: &[u8]) -> usize {
+        let hash = xxh3_64_with_seed(member, self.id.0 as u64);
+        ((u128::from(hash) * self.parts as u128) >> u64::BITS) as usize
+    }
+
+    /// The key of a part's members.
+    pub fn part_key(self, part: usize) -> Vec<u8> {
+        key_in(self.slot(part), "part", &self.id.to_string())
+    }
+
+    /// The slots of all parts, and the keys of their members.
+    pub fn part_keys(self) -> Vec<(SlotId, Vec<u8>)> {
+        let id = self.id.to_string();
+        let slots = (0..self.parts).map(|part| self.slot(part));
+        slots.map(|slot| (slot, key_in(slot, "part", &id))).collect()
+    }
+
+    /// The key that says that a part may be used.
+    pub fn open_key(self, part: usize) -> Vec<u8> {
+        key_in(self.slot(part), "open", &self.id.to_string())
+    }
+}
+
+/// Whether the key of this value has a directory, also one of another version.
+pub fn is_directory(set: &SortedSet) -> bool {
+    // Every command for a sorted set calls this, so the cheap test comes first: hardly any set has a single
+    // member.
+    set.len() == 1 && has_mark(set)
+}
+
+#[cold]
+fn has_mark(set: &SortedSet) -> bool {
+    set.nth(0).is_some_and(|(member, score)| {
+        score.to_bits() == DIRECTORY_SCORE.to_bits() && member.starts_with(MARK.as_bytes())
+    })
+}
+
+/// As [`is_directory`], for a value of any type.
+pub fn is_partitioned(value: Option<ValueRef<'_>>) -> bool {
+    matches!(value, Some(ValueRef::SortedSet(set)) if is_directory(set))
+}
+
+/// A number for the key that says that a part may be used. It tells this opening of the part from every other
+/// one.
+pub fn new_opening(rng: &mut Rng) -> i64 {
+    rng.i64(2..)
+}
+
+/// For the key of a part's members: the key that says that the part may be used.
+pub fn open_key_of(part_key: &[u8]) -> Option<Vec<u8>> {
+    let (front, id) = part_key.split_at(part_key.iter().rposition(|byte| *byte == b':')? + 1);
+    let tag = front.strip_suffix(b"}part:").filter(|_| is_id(id))?;
+    Some([tag, b"}open:", id].concat())
+}
+
+/// For the key that says that a part may be used: the key of the part's members.
+pub fn part_key_of(open_key: &[u8]) -> Option<Vec<u8>> {
+    let (tag, id) = std::str::from_utf8(open_key).ok()?.split_once("}open:")?;
+    SetId::parse(id)?;
+    Some(format!("{tag}}}part:{id}").into_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_known_set_has_the_bytes_that_it_had_in_version_1() {
+        let set = Directory::new(SetId(0x1f));
+        let text = b"\0partitioned 1 0000000000000000000000000000001f 60";
+        assert_eq!((set.to_member(), DIRECTORY_SCORE.to_bits()), (text.to_vec(), 1 << 63));
+        assert_eq!(Directory::of_member(text), Some(set));
+        let alias = Directory { is_alias: true, ..set };
+        assert_eq!(alias.to_member(), [&text[..], b" alias"].concat());
+        assert_eq!(Directory::of_member(&alias.to_member()), Some(alias));
+        for other in ["\0partitioned 2 1f 60", "\0partitioned 1 1f 60", "partitioned 1", ""] {
+            assert_eq!(Directory::of_member(other.as_bytes()), None, "{other}");
+        }
+        assert_eq!((set.slot(0).number(), set.slot(59).number()), (27, 16_138));
+        assert_eq!((set.part_of(b"a"), set.part_of(b"b"), set.part_of(b"")), (7, 10, 42));
+        assert_eq!(set.part_key(0), b"{4598}part:0000000000000000000000000000001f");
+        let keys = (0..60).map(|part| (set.slot(part), set.part_key(part)));
+        assert_eq!(set.part_keys(), keys.collect::<Vec<_>>());
+        assert_eq!(open_key_of(&set.part_key(0)), Some(set.open_key(0)));
+        assert_eq!(open_key_of(&set.open_key(0)), None);
+        assert_eq!(open_key_of(b"{game}part:1"), None, "a client's key");
+        assert_eq!(part_key_of(&set.open_key(0)), Some(set.part_key(0)));
+        assert_eq!(part_key_of(&set.part_key(0)), None);
+        assert_eq!(SetId::of_set_key(&set.id.set_key(set.slot(3))), Some(set.id));
+        assert_eq!(SetId::of_set_key(&set.part_key(3)), None);
+    }
+
+    #[test]
+    fn every_slot_has_a_tag_of_its_own() {
+        for slot in SlotId::all() {
+            assert_eq!(SlotId::of_key(&SetId(1).set_key(slot)), slot);
+        }
+    }
+
+    #[test]
+    fn masters_with_equally_many_slots_have_equally_many_parts() {
+        for masters in [1, 2, 3, 4, 5, 6, 10, 12] {
+            for id in (0..u128::from(u16::MAX)).step_by(997) {
+                let set = Directory::new(SetId(id));
+                let mut counts = vec![0; masters];
+                for part in 0..set.parts {
+                    counts[usize::from(set.slot(part).number()) * masters / usize::from(SLOT_COUNT)] += 1;
+                }
+                assert!(counts.iter().all(|count| *count == PART_COUNT / masters), "{id}: {counts:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn members_are_spread_evenly() {
+        let set = Directory::new(SetId(7));
+        let mut counts = vec![0; set.parts];
+        (0..60_000).for_each(|number| counts[set.part_of(format!("player:{number}").as_bytes())] += 1);
+        assert!(counts.iter().all(|count| (850..1150).contains(count)), "{counts:?}");
+    }
+}

@@ -1,0 +1,116 @@
+//! The patterns of BY and GET, such as `weight_*` and `user_*->name`. With an element in place of the star, a
+//! pattern names a key, and perhaps a field of the hash at that key.
+
+use std::borrow::Cow;
+
+use holdfast_ids::SlotId;
+use holdfast_protocol::resp::Arguments;
+use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::types::StringRef;
+
+use crate::context::TypedValues;
+
+/// A pattern of BY or GET.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Pattern<'a> {
+    /// `#`: the element itself.
+    Element,
+    /// A pattern without a star. It names no key.
+    Constant,
+    /// A pattern that names a key: `before`, the element, and `after`. With `field` it means that field of
+    /// the hash at the key.
+    Key { before: &'a [u8], after: &'a [u8], field: Option<&'a [u8]> },
+}
+
+impl<'a> Pattern<'a> {
+    /// Parses a pattern. The name of a field follows the first arrow after the star. An arrow at the very end
+    /// belongs to the key.
+    pub fn parse(text: &'a [u8]) -> Self {
+        const ARROW: &[u8] = b"->";
+        if text == b"#" {
+            return Self::Element;
+        }
+        let Some(star) = text.iter().position(|&byte| byte == b'*') else { return Self::Constant };
+        let (before, after) = (&text[..star], &text[star + 1..]);
+        let arrow = after.windows(ARROW.len()).position(|window| window == ARROW);
+        match arrow.filter(|arrow| arrow + ARROW.len() < after.len()) {
+            Some(arrow) => {
+                Self::Key { before, after: &after[..arrow], field: Some(&after[arrow + ARROW.len()..]) }
+            }
+            None => Self::Key { before, after, field: None },
+        }
+    }
+
+    /// The key that the pattern names for this element, if it names one.
+    fn key(self, element: &[u8]) -> Option<Vec<u8>> {
+        match self {
+            Self::Key { before, after, .. } => Some([before, element, after].concat()),
+            Self::Element | Self::Constant => None,
+        }
+    }
+
+    /// The value that the pattern finds for this element. The key's slot must be held already; see
+    /// [`hold_slots`].
+    pub fn value<'d>(self, data: &'d LockedSlots<'_>, element: &'d [u8]) -> Option<Cow<'d, [u8]>> {
+        if self == Self::Element {
+            return Some(element.into());
+        }
+        let key = self.key(element)?;
+        if let Self::Key { field: Some(field), .. } = self {
+            return Some(data.hash(&key).ok()??.get(field)?.into());
+        }
+        Some(match data.string(&key).ok()?? {
+            StringRef::Int(number) => itoa::Buffer::new().format(number).as_bytes().to_vec().into(),
+            StringRef::Bytes(bytes) => bytes.into(),
+        })
+    }
+}
+
+/// Whether the command may read keys that it names by patterns. It then locks their slots while it holds
+/// others. Meanwhile no other command may hold a slot and wait for another one, or both could wait for ever.
+pub fn may_read_other_keys(arguments: Arguments<'_>) -> bool {
+    arguments.iter().skip(2).any(|word| word.contains(&b'*'))
+}
+
+/// Locks the slots of the keys that the patterns name for these elements, so that none of the keys changes
+/// while they are read.
+///
+/// # Panics
+/// When the command's first slots were not locked with `Slots::lock_for_script`; see [`may_read_other_keys`].
+pub fn hold_slots(data: &mut LockedSlots<'_>, patterns: &[Pattern<'_>], elements: &[Vec<u8>]) {
+    let keys = patterns.iter().flat_map(|pattern| elements.iter().filter_map(|element| pattern.key(element)));
+    let mut slots: Vec<SlotId> = keys.map(|key| SlotId::of_key(&key)).collect();
+    slots.sort_unstable();
+    slots.dedup();
+    for slot in slots {
+        assert!(data.hold(slot), "SORT with patterns can lock any slot");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_has_a_star_and_maybe_an_arrow() {
+        let key = |before: &'static str, after: &'static str, field: Option<&'static str>| Pattern::Key {
+            before: before.as_bytes(),
+            after: after.as_bytes(),
+            field: field.map(str::as_bytes),
+        };
+        for (text, pattern) in [
+            ("#", Pattern::Element),
+            ("##", Pattern::Constant),
+            ("nosort", Pattern::Constant),
+            ("a->b", Pattern::Constant),
+            ("w_*", key("w_", "", None)),
+            ("w_*_*", key("w_", "_*", None)),
+            ("u*->name", key("u", "", Some("name"))),
+            ("u*x->a->b", key("u", "x", Some("a->b"))),
+            ("u->*x", key("u->", "x", None)),
+            ("u*->", key("u", "->", None)),
+        ] {
+            assert_eq!(Pattern::parse(text.as_bytes()), pattern, "{text}");
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Sorted set commands.
+
+pub mod add;
+pub mod combine;
+mod bounds;
+/// Writes members with their scores.
+pub mod pairs;
+pub mod pop;
+pub mod random;
+pub mod range;
+pub mod read;
+pub mod remove;
+pub mod scan;
+
+pub use add::{AddOptions, add_members};
+pub use range::replace;
+
+use holdfast_protocol::command_table::CommandError;
+
+use crate::context::{CommandResult, DataContext};
+
+/// The handler of the commands that are only about partitioned sorted sets. Like any command that comes to
+/// such a set, they are passed on to [`PartitionedSets`](holdfast_server::request::PartitionedSets).
+pub fn partitioned(_: &mut DataContext<'_, '_>) -> CommandResult {
+    Err(CommandError::Partitioned)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,139 @@
+//! Errors on their way from Lua or from Rust to the script that catches them, or to its client.
+
+use holdfast_protocol::command_table::errors::CommandError;
+use mlua::{Error, Lua, Table, Value};
+
+use super::end_check::{self, Refused};
+
+/// The name of scripts in their error messages.
+pub const SCRIPT: &str = "@user_script";
+/// The name of libraries in their error messages.
+pub const FUNCTION: &str = "@user_function";
+
+/// Stands in the errors of Lua's libraries for input that Redis would have taken.
+pub const OWN_LIMIT: &str = "a limit of holdfast";
+
+/// Whether an error in a script comes from a limit of Lua that Redis does not have. Lua's errors are only
+/// texts, and some of these are raised by its C code (`server/lua/edits.rs`).
+pub fn is_own_limit(error: &str) -> bool {
+    const LIMITS: [&str; 7] = [
+        OWN_LIMIT,
+        "not enough memory",
+        "more than 512 MB",
+        "resulting string too large",
+        "malformed pattern (too complex)",
+        "(position out of bounds)",
+        "more than a second to compile",
+    ];
+    LIMITS.iter().any(|limit| error.contains(limit))
+}
+
+/// Whether a script may go on after it has caught `error`. One that has written must not after a limit of
+/// ours: it would take a way that it never takes in Redis, and leave its work half done.
+///
+/// # Errors
+/// As [`end_check::check`].
+pub fn check_caught(error: &Value) -> mlua::Result<()> {
+    let text = match error {
+        Value::String(text) => Some(text.to_string_lossy()),
+        Value::Error(error) => Some(message(error)),
+        _ => None,
+    };
+    if let Some(text) = text.filter(|text| is_own_limit(text)) {
+        end_check::abort_if_written(format!("ERR {}", text.trim_start_matches("ERR ")));
+    }
+    end_check::check()
+}
+
+/// The reply for an error that no script could catch.
+pub fn own_text(error: &Error) -> CommandError {
+    let text = message(error);
+    CommandError::Text(if is_refusal(error) { text } else { format!("ERR {text}") }.into())
+}
+
+/// The reply for an error that a script raised, with the line that raised it.
+pub fn raised_text(raised: &Table, name: &str, source: &str) -> CommandError {
+    let get = |name: &str| raised.raw_get::<Value>(name).unwrap_or_default();
+    let text = match get("err") {
+        Value::String(text) => text.to_string_lossy(),
+        _ => "ERR unknown error".to_owned(),
+    };
+    let location = match get("line") {
+        Value::Integer(line) => format!(" script: {name}, on {source}:{line}."),
+        _ => String::new(),
+    };
+    CommandError::Text((text + &location).into())
+}
+
+/// The text of an error, without what mlua adds to it.
+pub fn message(error: &Error) -> String {
+    match error {
+        Error::CallbackError { cause, .. } | Error::WithContext { cause, .. } => message(cause),
+        Error::RuntimeError(text) | Error::SyntaxError { message: text, .. } => text.clone(),
+        Error::MemoryError(_) => "not enough memory".to_owned(),
+        other => other.to_string(),
+    }
+}
+
+fn is_refusal(error: &Error) -> bool {
+    match error {
+        Error::CallbackError { cause, .. } => is_refusal(cause),
+        other => other.downcast_ref::<Refused>().is_some(),
+    }
+}
+
+/// The line of the script that is running. While a function outside the script runs, it is the line that
+/// called it.
+fn line(lua: &Lua) -> Option<usize> {
+    // Each tail call counts as a level, and a script can make hundreds of millions of them.
+    const LEVELS_MAX: usize = 1000;
+    (0..LEVELS_MAX)
+        .map_while(|level| {
+            lua.inspect_stack(level, |at| {
+                at.current_line().filter(|_| matches!(at.source().source.as_deref(), Some(SCRIPT | FUNCTION)))
+            })
+        })
+        .flatten()
+        .next()
+}
+
+/// An error as Redis raises it: a table with a text if it comes from one of Redis's functions, and otherwise
+/// a text.
+pub fn as_raised(lua: &Lua, error: Value) -> mlua::Result<Value> {
+    let Value::Error(error) = error else { return Ok(error) };
+    let text = lua.create_string(message(&error))?;
+    if !is_refusal(&error) {
+        return Ok(Value::String(text));
+    }
+    let table = lua.create_table()?;
+    table.raw_set("err", text)?;
+    Ok(Value::Table(table))
+}
+
+/// Converts an error to what a script's `pcall` gets in Redis: its text, even if it was raised as a table
+/// with a text. With `as_table`: a table with the text and the line.
+pub fn error_for_script(lua: &Lua, error: Value, as_table: bool) -> mlua::Result<Value> {
+    let (text, has_code) = match as_raised(lua, error)? {
+        Value::Table(table) if as_table && table.raw_get::<Value>("line")?.is_integer() => {
+            return Ok(Value::Table(table));
+        }
+        Value::Table(table) => match table.raw_get("err")? {
+            Value::Nil if !as_table => return Ok(Value::Table(table)),
+            text => (text, true),
+        },
+        other => (other, false),
+    };
+    if !as_table {
+        return Ok(text);
+    }
+    let text = match text {
+        text if has_code => text,
+        Value::String(text) => Value::String(lua.create_string([b"ERR ", &*text.as_bytes()].concat())?),
+        other => Value::String(lua.create_string(format!("ERR {}", other.to_string()?))?),
+    };
+    let table = lua.create_table()?;
+    table.raw_set("err", text)?;
+    table.raw_set("source", SCRIPT)?;
+    table.raw_set("line", line(lua))?;
+    Ok(Value::Table(table))
+}

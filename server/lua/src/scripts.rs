@@ -1,0 +1,617 @@
+//! The scripts that this node knows, by the SHA1 of their text, and those that run. They are in this node's
+//! memory only, as in Redis. A client that gets NOSCRIPT loads its script again.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use holdfast_protocol::resp::Arguments;
+use holdfast_storage::platform::clock;
+use parking_lot::Mutex;
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::platform::ThreadId;
+
+/// Of how many scripts a node remembers whether they use several slots.
+const SLOT_USES_MAX: usize = 10_000;
+
+/// The error for a client whose script another client has killed.
+const BY_USER: &str = "ERR Script killed by user with SCRIPT KILL.";
+/// How many scripts from EVAL are kept for EVALSHA. Those from SCRIPT LOAD are all kept.
+const EVALUATED_KEPT: usize = 500;
+/// Most bytes of these scripts together. The newest one is kept even if it is longer.
+const EVALUATED_BYTES_KEPT: usize = 32 << 20;
+
+/// What a command does with scripts or functions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ScriptCommand {
+    /// Runs a script.
+    Run {
+        /// The script is named by the SHA1 of its text.
+        by_sha: bool,
+        /// The script may change nothing.
+        read_only: bool,
+    },
+    /// FCALL: runs a function of a library.
+    Call {
+        /// The function may change nothing.
+        read_only: bool,
+    },
+    /// SCRIPT: loads, lists, removes or kills scripts.
+    Manage,
+    /// FUNCTION: the same for libraries.
+    Functions,
+}
+
+impl ScriptCommand {
+    /// Whether it runs a script or a function.
+    pub fn runs(self) -> bool {
+        matches!(self, Self::Run { .. } | Self::Call { .. })
+    }
+
+    /// Whether what it runs may change something.
+    pub fn may_write(self) -> bool {
+        matches!(self, Self::Run { read_only: false, .. } | Self::Call { read_only: false })
+    }
+}
+
+/// The SHA1 of a script's text, which is the script's name.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Sha([u8; 20]);
+
+impl Sha {
+    /// The SHA1 of this text.
+    pub fn of(text: &[u8]) -> Self {
+        let mut bytes = [0; 20];
+        bytes.copy_from_slice(digest(&SHA1_FOR_LEGACY_USE_ONLY, text).as_ref());
+        Self(bytes)
+    }
+
+    /// Reads 40 hexadecimal digits; `None` for anything else.
+    pub fn parse(text: &[u8]) -> Option<Self> {
+        let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
+        let mut bytes = [0; 20];
+        if text.len() != 2 * bytes.len() {
+            return None;
+        }
+        for (byte, pair) in bytes.iter_mut().zip(text.chunks_exact(2)) {
+            *byte = digit(pair[0])? << 4 | digit(pair[1])?;
+        }
+        Some(Self(bytes))
+    }
+}
+
+impl fmt::Display for Sha {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+#[derive(Default)]
+struct KnownScripts {
+    texts: HashMap<Sha, Arc<[u8]>>,
+    /// Scripts that came with EVAL, oldest first.
+    evaluated: VecDeque<Sha>,
+    /// The bytes of their texts.
+    evaluated_bytes: usize,
+}
+
+/// What kind of code runs.
+#[derive(Debug)]
+pub enum CodeKind {
+    /// EVAL and its relatives.
+    Script,
+    /// A function of a library, called by this request.
+    Function(Vec<Box<[u8]>>),
+    /// A library's text. It runs once, to register the library's functions.
+    Library,
+}
+
+impl CodeKind {
+    /// A function that this request has called.
+    pub fn function(request: Arguments<'_>) -> Self {
+        Self::Function(request.iter().map(|&word| word.into()).collect())
+    }
+}
+
+/// Which scripts a command kills: SCRIPT KILL the first kind, FUNCTION KILL the second.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KillTarget {
+    /// [`CodeKind::Script`], for SCRIPT KILL.
+    Scripts,
+    /// [`CodeKind::Function`], for FUNCTION KILL.
+    Functions,
+}
+
+/// How much of its thread's processor time a script may use. A machine that stalls ends no script.
+#[derive(Clone, Copy, Debug)]
+pub struct TimeLimit {
+    /// Milliseconds; 0: without limit.
+    pub ms: u64,
+    /// The setting that gives this limit, for the error.
+    pub setting: &'static str,
+}
+
+/// A running script.
+#[derive(Debug)]
+pub struct RunningScript {
+    thread: ThreadId,
+    began_ms: u64,
+    /// Its limit before its first write, and afterwards.
+    limits: [TimeLimit; 2],
+    /// The error with which a limit has ended it.
+    aborted: OnceLock<String>,
+    stage: AtomicU8,
+    kind: CodeKind,
+    /// It has called a command, which has not ended yet.
+    is_in_command: AtomicBool,
+    /// Its processor time when [`Scripts::is_stuck`] last found it in a command, ms; 0: never.
+    seen_in_command_ms: AtomicU64,
+    /// The thread's processor time when the script was first counted in `long_running`, ms. That clock costs
+    /// a system call, so short scripts do not read it.
+    counted_from_ms: OnceLock<u64>,
+    long_running: Arc<AtomicUsize>,
+}
+
+/// A script that has run for longer than this, ms, counts as long-running. From then on a request that needs
+/// what the script holds is tried again later instead of blocking its worker.
+const LONG_MS: u64 = 20;
+
+/// The script has changed nothing yet.
+const READS: u8 = 0;
+/// The script has changed something. SCRIPT KILL is refused, as in Redis.
+const WRITES: u8 = 1;
+const KILLED: u8 = 2;
+/// The script has got to a slot that it cannot have now, and begins again from the start.
+const BEGINS_AGAIN: u8 = 3;
+
+impl RunningScript {
+    /// Called before the script changes something.
+    ///
+    /// # Errors
+    /// The script was killed and may change nothing: the error for its client.
+    pub fn begin_to_write(&self) -> Result<(), String> {
+        match self.stage.compare_exchange(READS, WRITES, Ordering::Relaxed, Ordering::Relaxed) {
+            Err(KILLED) => Err(BY_USER.to_owned()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the script may have changed something.
+    pub fn has_written(&self) -> bool {
+        self.stage.load(Ordering::Relaxed) == WRITES
+    }
+
+    /// Ends the script, so that its request can be rolled back and run again.
+    pub fn begin_again(&self) {
+        let unless_killed = |stage: u8| (stage != KILLED).then_some(BEGINS_AGAIN);
+        self.stage.fetch_update(Ordering::Relaxed, Ordering::Relaxed, unless_killed).ok();
+    }
+
+    /// Whether the script's request has to be run again.
+    pub fn begins_again(&self) -> bool {
+        self.stage.load(Ordering::Relaxed) == BEGINS_AGAIN
+    }
+
+    /// Runs a command that the script has called. It may take as long as it takes without a script
+    /// ([`Scripts::is_stuck`]).
+    pub fn run_command<R>(&self, command: impl FnOnce() -> R) -> R {
+        self.is_in_command.store(true, Ordering::Relaxed);
+        let result = command();
+        self.is_in_command.store(false, Ordering::Relaxed);
+        result
+    }
+
+    /// Ends the script with this error, whatever it does to catch it. Its request has to be rolled back.
+    pub fn abort(&self, error: String) {
+        self.aborted.get_or_init(|| error);
+    }
+
+    /// The error of [`Self::abort`].
+    pub fn aborted(&self) -> Option<&str> {
+        self.aborted.get().map(String::as_str)
+    }
+
+    /// The error when the script must end now. To be called often, and only by the script's own thread,
+    /// because a script that has been told so counts as not finished.
+    pub fn must_end(&self) -> Option<String> {
+        if self.is_late() {
+            let TimeLimit { ms, setting } = self.limit();
+            self.abort(match self.kind {
+                CodeKind::Library => "ERR FUNCTION LOAD timeout".to_owned(),
+                _ => format!("ERR the script ran for longer than {setting} ({ms} ms) and was ended"),
+            });
+        }
+        self.why_ended().map(str::to_owned)
+    }
+
+    fn why_ended(&self) -> Option<&str> {
+        match self.stage.load(Ordering::Relaxed) {
+            KILLED => Some(BY_USER),
+            BEGINS_AGAIN => Some("ERR the script begins again"),
+            _ => self.aborted(),
+        }
+    }
+
+    fn limit(&self) -> TimeLimit {
+        self.limits[usize::from(self.has_written())]
+    }
+
+    /// Whether the script has used more processor time than it may.
+    fn is_late(&self) -> bool {
+        let (ran_ms, limit_ms) = (clock::monotonic_ms().saturating_sub(self.began_ms), self.limit().ms);
+        if ran_ms <= LONG_MS {
+            return false;
+        }
+        let from_ms = self.count_as_long_running();
+        limit_ms > 0 && ran_ms > limit_ms && self.thread.processor_ms().saturating_sub(from_ms) > limit_ms
+    }
+
+    /// Returns the thread's processor time at the first call, ms.
+    fn count_as_long_running(&self) -> u64 {
+        *self.counted_from_ms.get_or_init(|| {
+            self.long_running.fetch_add(1, Ordering::Relaxed);
+            self.thread.processor_ms()
+        })
+    }
+
+    /// For a function: the request that called it, and for how long it has run, ms.
+    pub fn function(&self) -> Option<(&[Box<[u8]>], u64)> {
+        let CodeKind::Function(request) = &self.kind else { return None };
+        Some((request, clock::monotonic_ms().saturating_sub(self.began_ms)))
+    }
+}
+
+impl Drop for RunningScript {
+    fn drop(&mut self) {
+        if self.counted_from_ms.get().is_some() {
+            self.long_running.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Memory of the Lua states of all workers of this process, bytes.
+static LUA_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// The memory of one Lua state, as it is counted in the total of all.
+#[derive(Default)]
+pub struct LuaMemory(usize);
+
+impl LuaMemory {
+    /// Memory of all Lua states, bytes, as of the end of their last scripts.
+    pub fn total_bytes() -> usize {
+        LUA_BYTES.load(Ordering::Relaxed)
+    }
+
+    /// Counts the state as this large. Small changes are left out, because all workers share the total.
+    pub fn set(&mut self, bytes: usize) {
+        if bytes.abs_diff(self.0) >= 4096 {
+            LUA_BYTES.fetch_add(bytes.wrapping_sub(self.0), Ordering::Relaxed);
+            self.0 = bytes;
+        }
+    }
+}
+
+impl Drop for LuaMemory {
+    fn drop(&mut self) {
+        LUA_BYTES.fetch_sub(self.0, Ordering::Relaxed);
+    }
+}
+
+/// The node's scripts.
+#[derive(Default)]
+pub struct Scripts {
+    known: Mutex<KnownScripts>,
+    /// See [`Self::generation`].
+    removals: AtomicU64,
+    /// Scripts from EVAL that were removed because there were too many.
+    pub evicted: AtomicU64,
+    running: Mutex<Vec<Arc<RunningScript>>>,
+    /// How many scripts have run for longer than [`LONG_MS`].
+    long_running: Arc<AtomicUsize>,
+    /// Whether a script uses keys of several slots, by the hash of its name; see [`Self::note_slots`].
+    use_several_slots: Mutex<HashMap<u64, bool>>,
+}
+
+/// A running script. It counts as running until this is dropped.
+pub struct RunningGuard<'s> {
+    scripts: &'s Scripts,
+    running: Arc<RunningScript>,
+}
+
+impl std::ops::Deref for RunningGuard<'_> {
+    type Target = Arc<RunningScript>;
+
+    fn deref(&self) -> &Arc<RunningScript> {
+        &self.running
+    }
+}
+
+impl Drop for RunningGuard<'_> {
+    fn drop(&mut self) {
+        self.scripts.running.lock().retain(|running| !Arc::ptr_eq(running, &self.running));
+    }
+}
+
+impl Scripts {
+    /// The text of a script; `None`: this node does not know it.
+    pub fn get(&self, sha: &Sha) -> Option<Arc<[u8]>> {
+        self.known.lock().texts.get(sha).cloned()
+    }
+
+    /// Changes whenever scripts are removed. While it stays the same, a script that was kept is still there.
+    pub fn generation(&self) -> u64 {
+        self.removals.load(Ordering::Acquire)
+    }
+
+    /// Keeps a script that came with EVAL. The oldest ones are removed if there are too many.
+    pub fn keep_evaluated(&self, sha: Sha, text: &[u8]) {
+        let mut known = self.known.lock();
+        if known.texts.contains_key(&sha) {
+            return;
+        }
+        known.texts.insert(sha, text.into());
+        known.evaluated.push_back(sha);
+        known.evaluated_bytes += text.len();
+        while known.evaluated.len() > EVALUATED_KEPT
+            || known.evaluated_bytes > EVALUATED_BYTES_KEPT && known.evaluated.len() > 1
+        {
+            let Some(oldest) = known.evaluated.pop_front() else { return };
+            let bytes = known.texts.remove(&oldest).map_or(0, |text| text.len());
+            known.evaluated_bytes -= bytes;
+            self.evicted.fetch_add(1, Ordering::Relaxed);
+            self.removals.fetch_add(1, Ordering::Release);
+        }
+    }
+
+    /// SCRIPT LOAD: keeps a script until SCRIPT FLUSH.
+    pub fn keep_loaded(&self, sha: Sha, text: &[u8]) {
+        let mut known = self.known.lock();
+        known.texts.entry(sha).or_insert_with(|| text.into());
+        if let Some(index) = known.evaluated.iter().position(|evaluated| *evaluated == sha) {
+            known.evaluated.remove(index);
+            known.evaluated_bytes -= text.len();
+        }
+    }
+
+    /// All scripts: those from SCRIPT LOAD (`true`), then those from EVAL, oldest first.
+    pub fn all(&self) -> Vec<(Sha, Arc<[u8]>, bool)> {
+        let known = self.known.lock();
+        let evaluated: BTreeSet<&Sha> = known.evaluated.iter().collect();
+        let loaded: BTreeSet<&Sha> = known.texts.keys().filter(|sha| !evaluated.contains(sha)).collect();
+        let all =
+            loaded.into_iter().map(|sha| (sha, true)).chain(known.evaluated.iter().map(|sha| (sha, false)));
+        all.filter_map(|(sha, is_loaded)| Some((*sha, known.texts.get(sha)?.clone(), is_loaded))).collect()
+    }
+
+    /// SCRIPT FLUSH: removes all scripts.
+    pub fn flush(&self) {
+        let mut known = self.known.lock();
+        *known = KnownScripts::default();
+        self.removals.fetch_add(1, Ordering::Release);
+    }
+
+    /// How many scripts are kept, and the bytes of their texts.
+    pub fn size(&self) -> (usize, usize) {
+        let known = self.known.lock();
+        (known.texts.len(), known.texts.values().map(|text| text.len()).sum())
+    }
+
+    /// Whether the script of this request may use keys of several slots, in a cluster. It may when it names
+    /// no key, when it has done so before, and when it runs for the first time.
+    pub fn may_use_several_slots(&self, request: Arguments<'_>) -> bool {
+        let is_known = || self.use_several_slots.lock().get(&xxh3_64(request[1])).copied();
+        request[2] == b"0" || is_known().unwrap_or(true)
+    }
+
+    /// Notes whether a script uses keys of several slots. `name` is what requests say to run it: its text,
+    /// its SHA1, or the name of a function.
+    pub fn note_slots(&self, name: &[u8], are_several: bool) {
+        let mut known = self.use_several_slots.lock();
+        if known.len() >= SLOT_USES_MAX {
+            known.clear();
+        }
+        *known.entry(xxh3_64(name)).or_default() |= are_several;
+    }
+
+    /// All running scripts.
+    pub fn running(&self) -> Vec<Arc<RunningScript>> {
+        self.running.lock().clone()
+    }
+
+    /// Whether a script has run for so long that no worker should block for what it holds.
+    pub fn has_long_running(&self) -> bool {
+        self.long_running.load(Ordering::Relaxed) > 0
+    }
+
+    /// Begins a script that may use `limit_ms` of processor time; 0: without limit.
+    pub fn begin(&self, limit_ms: u64, kind: CodeKind) -> RunningGuard<'_> {
+        self.begin_with_limits([TimeLimit { ms: limit_ms, setting: "its limit" }; 2], kind)
+    }
+
+    /// Until the result is dropped, [`Self::has_long_running`] holds, for other work that keeps slots locked.
+    pub fn begin_long_work(&self) -> RunningGuard<'_> {
+        let running = self.begin(0, CodeKind::Library);
+        running.count_as_long_running();
+        running
+    }
+
+    /// Begins a script, with its limit before its first write and that afterwards.
+    pub fn begin_with_limits(&self, limits: [TimeLimit; 2], kind: CodeKind) -> RunningGuard<'_> {
+        let running = Arc::new(RunningScript {
+            thread: ThreadId::current(),
+            began_ms: clock::monotonic_ms(),
+            limits,
+            aborted: OnceLock::new(),
+            stage: AtomicU8::new(READS),
+            kind,
+            is_in_command: AtomicBool::new(false),
+            seen_in_command_ms: AtomicU64::new(0),
+            counted_from_ms: OnceLock::new(),
+            long_running: self.long_running.clone(),
+        });
+        self.running.lock().push(running.clone());
+        RunningGuard { scripts: self, running }
+    }
+
+    /// Interrupts the scripts that must end. Most have looked for that before; but if each step of a script
+    /// takes long, it looks too seldom.
+    pub fn interrupt_late(&self) {
+        for running in &*self.running.lock() {
+            if running.is_late() || running.why_ended().is_some() {
+                running.thread.interrupt();
+            }
+        }
+    }
+
+    /// Whether a script goes on long after it had to end. A single call of a C function cannot be
+    /// interrupted. The time that its commands take does not count. To be called once a second, with
+    /// [`ThreadId::processor_ms`].
+    pub fn is_stuck(&self, processor_ms: impl Fn(ThreadId) -> u64) -> bool {
+        const MORE_MS: u64 = 30_000;
+        let is_stuck = |running: &Arc<RunningScript>| {
+            let Some(from_ms) = running.counted_from_ms.get() else { return false };
+            let (used_ms, limit_ms) =
+                (processor_ms(running.thread).saturating_sub(*from_ms), running.limit().ms);
+            if running.is_in_command.load(Ordering::Relaxed) {
+                running.seen_in_command_ms.store(used_ms, Ordering::Relaxed);
+            }
+            let since_ms = limit_ms.max(running.seen_in_command_ms.load(Ordering::Relaxed));
+            limit_ms > 0 && used_ms.saturating_sub(since_ms) > MORE_MS
+        };
+        self.running.lock().iter().any(is_stuck)
+    }
+
+    /// For how long the oldest running script has run at this time (monotonic, ms); 0 without one.
+    pub fn longest_running_ms(&self, now_ms: u64) -> u64 {
+        self.running.lock().iter().map(|running| now_ms.saturating_sub(running.began_ms)).max().unwrap_or(0)
+    }
+
+    /// SCRIPT KILL or FUNCTION KILL: ends all running scripts of that kind that have changed nothing yet.
+    ///
+    /// # Errors
+    /// Redis's text when there is none to end.
+    pub fn kill(&self, what: KillTarget) -> Result<(), &'static str> {
+        let running = self.running.lock();
+        let (meant, others): (Vec<_>, Vec<_>) = running.iter().partition(|running| match running.kind {
+            CodeKind::Script => what == KillTarget::Scripts,
+            CodeKind::Function(_) => what == KillTarget::Functions,
+            // Loading a library ends by itself.
+            CodeKind::Library => false,
+        });
+        let is_other = |running: &&Arc<RunningScript>| !matches!(running.kind, CodeKind::Library);
+        if meant.is_empty() && others.iter().any(is_other) {
+            return Err(match what {
+                KillTarget::Scripts => {
+                    "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE."
+                }
+                KillTarget::Functions => {
+                    "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."
+                }
+            });
+        }
+        let is_ended = |running: &&Arc<RunningScript>| {
+            let unless_it_writes = |stage: u8| (stage != WRITES).then_some(KILLED);
+            running.stage.fetch_update(Ordering::Relaxed, Ordering::Relaxed, unless_it_writes).is_ok()
+        };
+        let (harmless, written): (Vec<_>, Vec<_>) = meant.into_iter().partition(is_ended);
+        match (harmless.is_empty(), written.is_empty()) {
+            (false, _) => Ok(()),
+            (true, true) => Err("NOTBUSY No scripts in execution right now."),
+            (true, false) => Err(
+                "UNKILLABLE the script has written already. It runs to its end, or is rolled back at script-rollback-threshold",
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_evaluated_scripts_are_removed_and_loaded_ones_stay() {
+        let scripts = Scripts::default();
+        let name = Sha::of(b"return 1");
+        assert_eq!(name.to_string(), "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
+        assert_eq!(Sha::parse(name.to_string().to_uppercase().as_bytes()), Some(name));
+        scripts.keep_evaluated(name, b"return 1");
+        scripts.keep_loaded(name, b"return 1");
+        let first = Sha::of(b"0");
+        for number in 0..=EVALUATED_KEPT {
+            let text = number.to_string();
+            scripts.keep_evaluated(Sha::of(text.as_bytes()), text.as_bytes());
+        }
+        assert!(scripts.get(&name).is_some() && scripts.get(&first).is_none());
+        assert_eq!(scripts.size().0, EVALUATED_KEPT + 1);
+    }
+
+    #[test]
+    fn evaluated_scripts_together_have_a_limited_length() {
+        let scripts = Scripts::default();
+        let keep = |number: u8| {
+            let text = vec![number; EVALUATED_BYTES_KEPT / 4];
+            scripts.keep_evaluated(Sha::of(&text), &text);
+            assert!(scripts.get(&Sha::of(&text)).is_some());
+            text
+        };
+        let loaded = keep(0);
+        scripts.keep_loaded(Sha::of(&loaded), &loaded);
+        (1..9).for_each(|number| drop(keep(number)));
+        assert_eq!(scripts.size(), (5, EVALUATED_BYTES_KEPT / 4 * 5), "four, and the one that was loaded");
+    }
+
+    #[test]
+    fn only_a_script_that_has_changed_nothing_is_killed() {
+        let scripts = Scripts::default();
+        let kill = || scripts.kill(KillTarget::Scripts);
+        assert!(kill().unwrap_err().starts_with("NOTBUSY"));
+        let running = scripts.begin(0, CodeKind::Script);
+        running.begin_to_write().unwrap();
+        assert!(kill().unwrap_err().starts_with("UNKILLABLE"));
+        assert_eq!(running.must_end(), None);
+        let harmless = scripts.begin(0, CodeKind::Script);
+        kill().unwrap();
+        assert!(harmless.must_end().is_some() && running.must_end().is_none());
+        assert!(harmless.begin_to_write().is_err() && running.begin_to_write().is_ok());
+    }
+
+    #[test]
+    fn a_script_is_not_stuck_because_its_command_takes_long() {
+        let scripts = Scripts::default();
+        let running = scripts.begin(1, CodeKind::Script);
+        let from_ms = running.count_as_long_running();
+        let after = |seconds: u64| move |_| from_ms + 1000 * seconds;
+        running.run_command(|| assert!(!scripts.is_stuck(after(100))));
+        // It still has to notice that its time is over.
+        assert!(!scripts.is_stuck(after(101)));
+        assert!(scripts.is_stuck(after(200)));
+    }
+
+    #[test]
+    fn only_a_scripts_own_processor_time_counts() {
+        let scripts = Scripts::default();
+        let running = scripts.begin(30, CodeKind::Script);
+        for _ in 0..3 {
+            std::thread::sleep(std::time::Duration::from_millis(40));
+            assert_eq!(running.must_end(), None);
+        }
+        while running.must_end().is_none() {}
+        assert!(running.aborted().is_some());
+    }
+
+    #[test]
+    fn functions_and_scripts_are_killed_each_by_their_own_command() {
+        let scripts = Scripts::default();
+        let function = scripts.begin(0, CodeKind::function(&[b"fcall", b"f", b"0"]));
+        let _loads = scripts.begin(0, CodeKind::Library);
+        assert!(scripts.kill(KillTarget::Scripts).unwrap_err().contains("FUNCTION KILL"));
+        assert_eq!(function.must_end(), None);
+        scripts.kill(KillTarget::Functions).unwrap();
+        assert!(function.must_end().is_some());
+        drop(function);
+        assert!(scripts.kill(KillTarget::Functions).unwrap_err().starts_with("NOTBUSY"));
+    }
+}

@@ -1,0 +1,275 @@
+//! Whether a user may run a command. One of its selectors must allow the database, the command, and all keys
+//! and channels.
+
+use holdfast_ids::DatabaseId;
+use holdfast_protocol::command_table::arguments::is;
+use holdfast_protocol::command_table::keys::{self, key_indexes_with_spec};
+use holdfast_protocol::command_table::spec::KeyFlag;
+use holdfast_protocol::command_table::{Category, CommandId, CommandSpec, Flag, resolve};
+use holdfast_protocol::resp::Arguments;
+use holdfast_storage::number::parse_i64;
+
+use super::selector::{Access, Selector};
+use super::user::User;
+
+/// A command that is to be checked.
+#[derive(Clone, Copy)]
+pub struct Subject<'c> {
+    /// The command.
+    pub id: CommandId,
+    /// Its row; for a container, that of the subcommand.
+    pub spec: &'static CommandSpec,
+    /// Its name and arguments.
+    pub words: Arguments<'c>,
+    /// The database in which it would run.
+    pub database: DatabaseId,
+}
+
+/// What a user lacks. If several selectors refuse a command, the greatest of their reasons is reported: that
+/// selector came nearest to allowing it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Denial {
+    /// The database with this number; `None`: all of them.
+    Database(Option<i64>),
+    /// The command with this name.
+    Command(&'static str),
+    /// The key among the arguments at this index.
+    Key(usize),
+    /// The right to read all keys, which this option of SORT needs.
+    SortOption(&'static str),
+    /// The channel among the arguments at this index.
+    Channel(usize),
+}
+
+impl User {
+    /// Checks a command.
+    ///
+    /// # Errors
+    /// What the user lacks.
+    #[inline]
+    pub fn check(&self, subject: &Subject<'_>) -> Result<(), Denial> {
+        let mut nearest = Denial::Database(None);
+        for selector in &self.selectors {
+            match check(selector, subject) {
+                Ok(()) => return Ok(()),
+                Err(denial) => nearest = nearest.max(denial),
+            }
+        }
+        Err(nearest)
+    }
+
+    /// Whether a quick look shows that [`Self::check`] allows the command, as it does for nearly all
+    /// requests. It asks for the most that a command with one key can do to it.
+    #[inline(always)]
+    pub fn allows_at_once(&self, id: CommandId, spec: &CommandSpec, words: Arguments<'_>) -> bool {
+        let ([selector, ..], [_, key, ..]) = (&self.selectors[..], words) else { return false };
+        let is_read = spec.has(Flag::Readonly);
+        spec.has(Flag::OneKey)
+            && (is_read || spec.has(Flag::Write))
+            && !matches!(id, CommandId::HfZpartition | CommandId::HfZrestore)
+            && selector.has_all_databases()
+            && selector.has_whole_command(id)
+            && selector.allows_key(key, Access { reads: true, writes: !is_read })
+    }
+
+    /// Whether the user may run the command with any arguments at all.
+    pub fn has_command(&self, subject: &Subject<'_>) -> bool {
+        self.selectors.iter().any(|selector| selector.allows_command(subject.id, subject.spec, None))
+    }
+
+    /// Whether the user may learn that a key of this name has changed. Caches know no databases, so it must
+    /// be allowed to read the key in all.
+    pub fn may_read(&self, key: &[u8]) -> bool {
+        self.selectors
+            .iter()
+            .any(|selector| selector.has_all_databases() && selector.allows_key(key, Access::READ))
+    }
+
+    /// Whether the user may read a key of this name, but not in all databases.
+    pub fn may_read_in_some_databases(&self, key: &[u8]) -> bool {
+        !self.may_read(key) && self.selectors.iter().any(|selector| selector.allows_key(key, Access::READ))
+    }
+
+    /// Whether the user may stay subscribed to a channel, or to a pattern.
+    pub fn may_hear(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.selectors.iter().any(|selector| selector.allows_channel(name, is_pattern))
+    }
+}
+
+#[inline]
+fn check(selector: &Selector, subject: &Subject<'_>) -> Result<(), Denial> {
+    let Subject { id, spec, words, .. } = *subject;
+    if !selector.has_all_databases() {
+        check_databases(selector, subject)?;
+    }
+    if !selector.allows_command(id, spec, words.get(1).copied()) && !spec.has(Flag::NoAuth) {
+        return Err(Denial::Command(spec.name));
+    }
+    match spec.key_specs {
+        // Nearly all requests.
+        [key]
+            if spec.has(Flag::OneKey)
+                && key.is_key()
+                && !matches!(id, CommandId::HfZpartition | CommandId::HfZrestore) =>
+        {
+            let access = access_of(keys::flags_of(spec, key, words));
+            if selector.allows_key(words[1], access) { Ok(()) } else { Err(Denial::Key(1)) }
+        }
+        _ => check_operands(selector, subject),
+    }
+}
+
+#[inline]
+fn access_of(flags: &[KeyFlag]) -> Access {
+    let writes = flags.iter().any(|flag| matches!(flag, KeyFlag::Update | KeyFlag::Insert | KeyFlag::Delete));
+    Access { reads: flags.contains(&KeyFlag::Access), writes }
+}
+
+#[inline(never)]
+fn check_operands(selector: &Selector, subject: &Subject<'_>) -> Result<(), Denial> {
+    let Subject { id, spec, words, .. } = *subject;
+    if keys::has_keys(spec) && !selector.has_all_keys(Access::BOTH) {
+        let mut uses: Vec<(usize, Access)> = keys::of_command(words)
+            .unwrap_or_default()
+            .iter()
+            .map(|key| (key.index, access_of(key.flags)))
+            .collect();
+        if key_indexes_with_spec(spec, words).count() > uses.len() {
+            // The arguments are odd, and it is not known what the command would do with the keys that it
+            // locks.
+            uses.extend(key_indexes_with_spec(spec, words).map(|index| (index, Access::BOTH)));
+        }
+        if let Some((index, _)) =
+            uses.into_iter().find(|(index, access)| !selector.allows_key(words[*index], *access))
+        {
+            return Err(Denial::Key(index));
+        }
+    }
+    let channels = match id {
+        CommandId::Publish | CommandId::Spublish => 1..2,
+        CommandId::Subscribe | CommandId::Ssubscribe | CommandId::Psubscribe => 1..words.len(),
+        CommandId::Sort | CommandId::SortRo if !selector.has_all_keys(Access::READ) => {
+            return check_sort(words);
+        }
+        // It reads the members of any partitioned sorted set.
+        CommandId::HfZparts if !selector.has_all_keys(Access::READ) => {
+            return Err(Denial::Command(spec.name));
+        }
+        // A backup has all keys, and the tokens are those of all locks.
+        CommandId::HfArchive
+            if words.iter().any(|word| {
+                word.eq_ignore_ascii_case(b"BACKUP") && !selector.has_all_keys(Access::READ)
+                    || word.eq_ignore_ascii_case(b"TOKENS") && !selector.has_all_keys(Access::BOTH)
+            }) =>
+        {
+            return Err(Denial::Command(spec.name));
+        }
+        // It can attach a key to any such set, and so can ALIAS to the one that it names.
+        CommandId::HfZrestore if !selector.has_all_keys(Access::BOTH) => {
+            return Err(Denial::Command(spec.name));
+        }
+        CommandId::HfZpartition
+            if words.get(3).is_some_and(|name| !selector.allows_key(name, Access::BOTH)) =>
+        {
+            return Err(Denial::Key(3));
+        }
+        CommandId::HfFenced => return check_fenced(selector, subject),
+        _ => return Ok(()),
+    };
+    let is_refused = |index: &usize| !selector.allows_channel(words[*index], id == CommandId::Psubscribe);
+    channels.into_iter().find(is_refused).map_or(Ok(()), |index| Err(Denial::Channel(index)))
+}
+
+/// The patterns of BY and GET can name any key.
+fn check_sort(words: Arguments<'_>) -> Result<(), Denial> {
+    let is_pattern = |pair: &[&[u8]], option| is(pair[0], option) && pair[1].contains(&b'*');
+    let option = |pair: &[&[u8]]| ["BY", "GET"].into_iter().find(|option| is_pattern(pair, option));
+    words[2..].windows(2).find_map(option).map_or(Ok(()), |option| Err(Denial::SortOption(option)))
+}
+
+/// The command within HF.FENCED needs its own rights. Its keys were checked with those of the outer one.
+fn check_fenced(selector: &Selector, subject: &Subject<'_>) -> Result<(), Denial> {
+    let words = &subject.words[3..];
+    // An unknown command does not run, nor does HF.FENCED within itself.
+    let Some((id, spec)) = resolve(words).ok().filter(|(id, _)| *id != CommandId::HfFenced) else {
+        return Ok(());
+    };
+    check(selector, &Subject { id, spec, words, ..*subject }).map_err(|denial| match denial {
+        Denial::Key(index) => Denial::Key(index + 3),
+        Denial::Channel(index) => Denial::Channel(index + 3),
+        other => other,
+    })
+}
+
+#[inline(never)]
+fn check_databases(selector: &Selector, subject: &Subject<'_>) -> Result<(), Denial> {
+    let Subject { id, spec, words, database } = *subject;
+    let named: Vec<&[u8]> = match id {
+        CommandId::Select | CommandId::Swapdb => words[1..].to_vec(),
+        CommandId::Move => vec![words[2]],
+        CommandId::Copy => {
+            words[3..].windows(2).filter(|pair| is(pair[0], "DB")).map(|pair| pair[1]).collect()
+        }
+        _ => Vec::new(),
+    };
+    let of_all = [
+        "flushall",
+        "hf.zparts|",
+        "hf.zrestore",
+        "cluster|flushslot",
+        "cluster|migrateslots",
+        "cluster|cancelslotmigrations",
+    ];
+    if of_all.iter().any(|name| spec.name.starts_with(name)) {
+        return Err(Denial::Database(None));
+    }
+    let own = (uses_data(spec) && id != CommandId::Swapdb).then_some(i64::from(database.0));
+    // A command refuses what is no number.
+    let mut all = named.into_iter().filter_map(parse_i64).chain(own);
+    all.find(|number| !selector.allows_database(*number))
+        .map_or(Ok(()), |number| Err(Denial::Database(Some(number))))
+}
+
+/// Whether a command reads or changes keys, or tells their names.
+pub fn uses_data(spec: &CommandSpec) -> bool {
+    [Category::Keyspace, Category::Read, Category::Write].into_iter().any(|category| spec.is_in(category))
+        && !spec.name.starts_with("function|")
+        || keys::has_keys(spec)
+        || spec.name == "cluster|getkeysinslot"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_quick_look_allows_nothing_that_the_check_refuses() {
+        let mut quick = 0;
+        for rule in ["~a*", "%R~a*", "%W~a*", "~abcdefghi*", "~a?*"] {
+            let mut user = User::of_password("");
+            ["resetkeys", "resetchannels", rule]
+                .iter()
+                .for_each(|rule| user.selectors[0].apply(rule).unwrap());
+            for (id, key) in
+                CommandId::all().flat_map(|id| ["", "a", "abcdefgh", "abcdefghij", "b"].map(|key| (id, key)))
+            {
+                let (spec, key) = (id.spec(), key.as_bytes());
+                let words = [spec.name.as_bytes(), key, b"GET", b"b*", b"GET"];
+                if user.allows_at_once(id, spec, &words) {
+                    quick += 1;
+                    assert!(
+                        holdfast_protocol::glob::matches(rule.rsplit('~').next().unwrap().as_bytes(), key),
+                        "{rule}"
+                    );
+                    assert_eq!(
+                        user.check(&Subject { id, spec, words: &words, database: DatabaseId::ZERO }),
+                        Ok(()),
+                        "{rule} {}",
+                        spec.name
+                    );
+                }
+            }
+        }
+        assert!(quick > 500);
+    }
+}

@@ -1,0 +1,20 @@
+//! Users and their rights (ACL). The modules are in layer order, lowest first. Above the node,
+//! `permission.rs` checks commands by them, and `user_changes.rs` stores changes.
+
+/// One set of rights, and the rules that change it.
+mod selector;
+/// A user: passwords and selectors.
+mod user;
+/// Whether a user may run a command.
+mod check;
+/// FORMAT: users as lines of text, in files and in the log.
+pub mod lines;
+/// The users that this node goes by.
+mod table;
+/// What was refused (ACL LOG).
+pub(crate) mod denials;
+
+pub use check::{Denial, Subject, uses_data};
+pub use selector::Selector;
+pub use table::{UserTable, Users};
+pub use user::{DEFAULT, User, hash_of};

@@ -1,0 +1,214 @@
+//! The users that this node goes by. They come from its own files until any are stored: in a cluster in the
+//! registry, otherwise in the log. The user `default` is made from `requirepass` unless it is among them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use arc_swap::ArcSwap;
+use holdfast_cluster::registry::stored_users::UserRules;
+use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_storage::keyspace::Keyspace;
+use holdfast_storage::slots::Slots;
+use holdfast_storage::types::ValueRef;
+use parking_lot::Mutex;
+
+use super::lines::{self, STORED_KEY};
+use super::user::{DEFAULT, User};
+use crate::config::SharedConfig;
+
+struct Entry {
+    user: Arc<User>,
+    /// The rules that it was made from.
+    text: String,
+    /// The version since which there is a user of this name.
+    since: u64,
+}
+
+/// All users at one moment.
+#[derive(Default)]
+pub struct UserTable {
+    /// Counts this process's tables, from 1.
+    pub version: u64,
+    /// The version that came with the newest stored users; 0: none are known.
+    pub stored_since: u64,
+    users: BTreeMap<String, Entry>,
+    /// The rules of all users, except of a `default` that is made from `requirepass`.
+    pub rules: Arc<UserRules>,
+}
+
+impl UserTable {
+    /// The user with this name.
+    pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
+        Some(&self.users.get(str::from_utf8(name).ok()?)?.user)
+    }
+
+    /// The user who had this name in an earlier version; `None` if it was deleted since, even if there is a
+    /// new one.
+    pub fn same_as_in(&self, version: u64, name: &str) -> Option<&Arc<User>> {
+        self.users.get(name).filter(|entry| entry.since <= version).map(|entry| &entry.user)
+    }
+
+    /// The user `default`.
+    pub fn default_user(&self) -> &Arc<User> {
+        &self.users[DEFAULT].user
+    }
+
+    /// The rules of all users, `default` included.
+    pub fn all_rules(&self) -> UserRules {
+        self.users.iter().map(|(name, entry)| (name.clone(), entry.text.clone())).collect()
+    }
+}
+
+struct Sources {
+    files: Arc<UserRules>,
+    stored: Option<Arc<UserRules>>,
+    stored_since: u64,
+    /// `users-from-file`, until the users are changed.
+    prefers_files: bool,
+    requirepass: String,
+}
+
+/// The node's users. Reading takes no lock.
+pub struct Users {
+    table: ArcSwap<UserTable>,
+    version: AtomicU64,
+    sources: Mutex<Sources>,
+}
+
+impl Users {
+    /// The users in the node's files.
+    ///
+    /// # Errors
+    /// What is wrong with the files.
+    pub fn of_files(config: &SharedConfig) -> Result<Arc<Self>, String> {
+        let snapshot = config.snapshot();
+        let mut files = lines::read_configured(&snapshot, config.user_lines())?;
+        lines::remove_plain_default(&mut files, &snapshot.requirepass);
+        let (prefers_files, requirepass) = (snapshot.users_from_file, snapshot.requirepass.clone());
+        let sources = Mutex::new(Sources {
+            files: Arc::new(files),
+            stored: None,
+            stored_since: 0,
+            prefers_files,
+            requirepass,
+        });
+        let users = Self { table: ArcSwap::default(), version: AtomicU64::new(0), sources };
+        users.rebuild(&users.sources.lock());
+        Ok(Arc::new(users))
+    }
+
+    /// The newest table.
+    pub fn table(&self) -> Arc<UserTable> {
+        self.table.load_full()
+    }
+
+    /// The newest table's version.
+    #[inline]
+    pub fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Goes by these stored users from now on.
+    pub fn follow(&self, stored: &Arc<UserRules>) {
+        let mut sources = self.sources.lock();
+        if sources.stored.as_ref().is_some_and(|known| Arc::ptr_eq(known, stored) || known == stored) {
+            return;
+        }
+        // All nodes may have been started so, and one of them has stored its users.
+        sources.prefers_files &= sources.stored.is_none();
+        let differs = |(name, text): &(&String, &String)| stored.get(*name) != Some(text);
+        let ignored: Vec<&String> = sources.files.iter().filter(differs).map(|(name, _)| name).collect();
+        if sources.prefers_files {
+            tracing::warn!(
+                "users-from-file is set: this node ignores the stored users. The next change of users here replaces them all by this node's. Then remove the directive"
+            );
+        } else if sources.stored.is_none() && !ignored.is_empty() {
+            tracing::warn!(
+                users = ?ignored,
+                "this node's files describe users otherwise than they are stored, and the stored ones count. ACL SAVE updates aclfile, and ACL LOAD stores its users. Without aclfile, CONFIG REWRITE updates the configuration"
+            );
+        }
+        (sources.stored, sources.stored_since) = (Some(stored.clone()), self.version() + 1);
+        self.rebuild(&sources);
+    }
+
+    /// Goes by the users in the log, if it has any. While a replica copies everything again, it keeps those
+    /// that it had. The caller must not hold a slot.
+    pub fn follow_log(&self, slots: &Slots) {
+        // Under the slot's lock, so that older users never replace newer ones.
+        slots.with(SlotId::default(), |slot| {
+            if let Some(stored) = Self::in_log(slot.keyspace(DatabaseId::SYSTEM)) {
+                self.follow(&Arc::new(stored));
+            }
+        });
+    }
+
+    /// The users among the system's keys of the first slot.
+    pub fn in_log(keys: &Keyspace) -> Option<UserRules> {
+        let Some(ValueRef::String(text)) = keys.peek(STORED_KEY, 0) else { return None };
+        Some(lines::rules_of(text.bytes(&mut itoa::Buffer::new())))
+    }
+
+    /// The users that a change through this node begins with, when these are stored.
+    pub fn base_of_change(&self, stored: Option<&UserRules>) -> UserRules {
+        match stored {
+            Some(stored) if !self.sources.lock().prefers_files => stored.clone(),
+            _ => UserRules::clone(&self.table().rules),
+        }
+    }
+
+    /// The stored users that this node has followed last.
+    pub fn stored(&self) -> Option<Arc<UserRules>> {
+        self.sources.lock().stored.clone()
+    }
+
+    /// A change through this node is stored, and followed.
+    pub fn prefer_stored(&self) {
+        let mut sources = self.sources.lock();
+        if std::mem::take(&mut sources.prefers_files) {
+            self.rebuild(&sources);
+        }
+    }
+
+    /// CONFIG SET requirepass.
+    pub fn follow_password(&self, requirepass: &str) {
+        let mut sources = self.sources.lock();
+        requirepass.clone_into(&mut sources.requirepass);
+        self.rebuild(&sources);
+    }
+
+    fn rebuild(&self, sources: &Sources) {
+        let rules =
+            sources.stored.as_ref().filter(|_| !sources.prefers_files).unwrap_or(&sources.files).clone();
+        let (before, mut texts) = (self.table(), UserRules::clone(&rules));
+        texts.entry(DEFAULT.to_owned()).or_insert_with(|| User::of_password(&sources.requirepass).text());
+        let (version, mut changed) = (before.version + 1, Vec::new());
+        let mut entry = |name: &String, text: String| {
+            let known = before.users.get(name);
+            let user = known
+                .filter(|known| known.text == text)
+                .map(|known| known.user.clone())
+                .unwrap_or_else(|| {
+                    changed.push(name.clone());
+                    Arc::new(User::of_text(name, &text).unwrap_or_else(|why| {
+                        tracing::error!(
+                            user = name,
+                            why,
+                            "a newer version has stored this user: it may do nothing on this node"
+                        );
+                        User::new(name, false)
+                    }))
+                });
+            Entry { user, text, since: known.map_or(version, |known| known.since) }
+        };
+        let users: BTreeMap<String, Entry> =
+            texts.into_iter().map(|(name, text)| (name.clone(), entry(&name, text))).collect();
+        let deleted: Vec<&String> = before.users.keys().filter(|name| !users.contains_key(*name)).collect();
+        if before.version > 0 && changed.len() + deleted.len() > 0 {
+            tracing::info!(set = ?changed, ?deleted, "this node goes by other users");
+        }
+        self.table.store(Arc::new(UserTable { version, stored_since: sources.stored_since, users, rules }));
+        self.version.store(version, Ordering::Release);
+    }
+}

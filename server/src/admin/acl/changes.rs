@@ -1,0 +1,117 @@
+//! ACL SETUSER, DELUSER, LOAD and SAVE. Their replies come later, so they cannot be part of a transaction.
+
+use holdfast_cluster::registry::stored_users::UserRules;
+use holdfast_commands::context::CommandResult;
+use holdfast_ids::Lsn;
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::resp::{Arguments, ReplyWriter};
+use holdfast_storage::log::ReplyPoint;
+
+use crate::acl::{DEFAULT, User, lines};
+use crate::admin::context::{Next, NodeContext, encoded};
+use crate::blocking::Answer;
+use crate::node::user_changes::{Changed, change};
+use crate::platform;
+
+const NO_FILE: &str = "This Redis instance is not configured to use an ACL file. Users are stored without one; to have a copy in the \
+    configuration file, use CONFIG REWRITE";
+
+/// The error with the code ERR and this text.
+pub fn error(text: impl std::fmt::Display) -> CommandError {
+    CommandError::Text(format!("ERR {text}").into())
+}
+
+/// Answers when the change is done: with its count if it has one, or with OK.
+fn answer_later(
+    context: &NodeContext<'_, '_, '_>,
+    done: impl Future<Output = CommandResult<Changed<Option<usize>>>> + 'static,
+) -> Next {
+    let protocol = context.session.protocol;
+    Next::AnswerLater(Box::pin(async move {
+        let done = done.await;
+        let write = |reply: &mut ReplyWriter<'_>| match &done {
+            Ok(Changed { value: Some(count), .. }) => reply.count(*count),
+            Ok(_) => reply.ok(),
+            Err(error) => reply.error(error),
+        };
+        let bytes = encoded(protocol, write);
+        Answer { bytes, point: done.map_or(ReplyPoint { lsn: Lsn::ZERO, era: 0 }, |changed| changed.point) }
+    }))
+}
+
+/// ACL SETUSER username [rule …]
+pub fn set_user(context: &NodeContext<'_, '_, '_>, name: &[u8], rules: Arguments<'_>) -> CommandResult<Next> {
+    let name = User::check_name(name).map_err(error)?.to_owned();
+    let (config, rules) =
+        (context.node.config.snapshot().clone(), rules.iter().map(|rule| rule.to_vec()).collect::<Vec<_>>());
+    let edit = move |all: &mut UserRules| {
+        let has_all_channels = config.new_users_have_all_channels();
+        let user = match all.get(&name) {
+            Some(text) => User::of_text(&name, text).map_err(error)?,
+            None if name == DEFAULT => User::of_password(&config.requirepass),
+            None => User::new(&name, has_all_channels),
+        };
+        let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
+        all.insert(name.clone(), user.with(&rules, has_all_channels).map_err(error)?.text());
+        Ok(None)
+    };
+    Ok(answer_later(context, change(context.node.clone(), edit)))
+}
+
+/// CONFIG SET requirepass on `service-port`, or once the user `default` has rules of its own.
+pub fn set_default_password(context: &NodeContext<'_, '_, '_>, password: &str) -> CommandResult<Next> {
+    let rule = if password.is_empty() { "nopass".to_owned() } else { format!(">{password}") };
+    set_user(context, DEFAULT.as_bytes(), &[b"resetpass", rule.as_bytes()])
+}
+
+/// ACL DELUSER username [username …]
+pub fn delete_users(context: &NodeContext<'_, '_, '_>, names: Arguments<'_>) -> CommandResult<Next> {
+    if names.contains(&DEFAULT.as_bytes()) {
+        return Err(error("The 'default' user cannot be removed"));
+    }
+    let names: Vec<String> = names.iter().filter_map(|name| String::from_utf8(name.to_vec()).ok()).collect();
+    let edit = move |all: &mut UserRules| Ok(Some(names.iter().filter_map(|name| all.remove(name)).count()));
+    Ok(answer_later(context, change(context.node.clone(), edit)))
+}
+
+/// ACL LOAD: all users of the file, or no change at all.
+pub fn load(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    let (node, config) = (context.node.clone(), context.node.config.snapshot().clone());
+    lines::aclfile(&config).ok_or_else(|| error(NO_FILE))?;
+    let done = async move {
+        let requirepass = config.requirepass.clone();
+        let read =
+            platform::spawn_blocking(move || lines::read_configured(&config, &[])).await.map_err(error)?;
+        let rules = read.map_err(|why| error(format!("{why}. No user was changed")))?;
+        change(node, |all| {
+            // Once `default` has rules of its own, the other nodes' `requirepass` may be an old one.
+            let follows_requirepass = !all.contains_key(DEFAULT);
+            all.clone_from(&rules);
+            if follows_requirepass {
+                lines::remove_plain_default(all, &requirepass);
+            }
+            Ok(None)
+        })
+        .await
+    };
+    Ok(answer_later(context, done))
+}
+
+/// ACL SAVE
+pub fn save(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    let node = context.node.clone();
+    let path = lines::aclfile(&node.config.snapshot()).ok_or_else(|| error(NO_FILE))?;
+    let write = move || {
+        // Two clients must not write the same temporary file.
+        static SAVING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+        let _saving = SAVING.lock();
+        let written =
+            platform::replace_secret_file(&path, lines::text_of(&node.users.table().all_rules()).as_bytes());
+        written.map_err(|why| {
+            error(format!("There was an error trying to save the ACLs to {}: {why}", path.display()))
+        })
+    };
+    Ok(Next::ok_later(context.session.protocol, async move {
+        platform::spawn_blocking(write).await.map_err(error)?
+    }))
+}

@@ -1,0 +1,91 @@
+//! Commands that write checkpoints, and tell of them: SAVE BGSAVE BGREWRITEAOF LASTSAVE SHUTDOWN.
+
+use holdfast_commands::context::CommandResult;
+use holdfast_protocol::command_table::arguments::is;
+use holdfast_protocol::command_table::errors::CommandError;
+
+use super::context::{Next, NodeContext};
+use crate::node::shutdown::ShutdownRequest;
+
+/// LASTSAVE: the time at which the newest checkpoint was complete.
+pub fn lastsave(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    let at_ms = context.node.store.checkpoint_stats().last_at_ms;
+    context.call.reply.integer((at_ms / 1000) as i64);
+    Ok(Next::Reply)
+}
+
+/// SAVE: writes a checkpoint and replies when it is durable. Other clients are served meanwhile.
+pub fn save(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    let node = context.node.clone();
+    Ok(Next::ok_later(context.session.protocol, async move {
+        let done = node.checkpoint().await;
+        done.map_err(|error| CommandError::Text(format!("ERR the checkpoint failed: {error}").into()))
+    }))
+}
+
+/// BGSAVE [SCHEDULE]: writes a checkpoint in the background.
+pub fn bgsave(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    let options = &context.call.arguments[1..];
+    if options.len() > 1 || !options.iter().all(|option| is(option, "SCHEDULE")) {
+        return Err(CommandError::Syntax);
+    }
+    if context.node.store.checkpoint_stats().running {
+        return Err(CommandError::Text("ERR Background save already in progress".into()));
+    }
+    context.node.checkpoint_in_background("BGSAVE");
+    context.call.reply.simple("Background saving started");
+    Ok(Next::Reply)
+}
+
+/// BGREWRITEAOF: writes a checkpoint in the background, because checkpoints keep the log short.
+pub fn bgrewriteaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    context.node.checkpoint_in_background("BGREWRITEAOF");
+    context.call.reply.simple("Background append only file rewriting started");
+    Ok(Next::Reply)
+}
+
+/// SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]: the log is always made durable. NOSAVE skips the checkpoint.
+/// NOW and FORCE skip the handover to a replica.
+pub fn shutdown(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    const OPTIONS: [&str; 5] = ["NOSAVE", "SAVE", "NOW", "FORCE", "ABORT"];
+    let words = &context.call.arguments[1..];
+    let has = |option: &str| words.iter().any(|word| is(word, option));
+    let are_known = words.iter().all(|word| OPTIONS.iter().any(|option| is(word, option)));
+    let aborts_only = words.iter().all(|word| is(word, "ABORT"));
+    if !are_known || has("SAVE") && has("NOSAVE") || has("ABORT") && !aborts_only {
+        return Err(CommandError::Syntax);
+    }
+    if has("ABORT") {
+        return Err(CommandError::Text("ERR No shutdown in progress.".into()));
+    }
+    let request = ShutdownRequest { checkpoint: !has("NOSAVE"), hand_over: !has("NOW") && !has("FORCE") };
+    context.node.shutdown.request(request);
+    // The stop waits for the clients of `service-port`.
+    if context.session.info.is_of_service_port {
+        return Ok(Next::Close);
+    }
+    // As in Redis, there is no reply: the connection is closed when the node stops.
+    Ok(Next::ReplyLater(Box::pin(std::future::pending())))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::node::testing::TestNode;
+    use crate::request::Outcome;
+
+    #[test]
+    fn options_of_shutdown_that_contradict_each_other_stop_no_node() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        for (options, expected) in [
+            ("SAVE NOSAVE", "ERR syntax error"),
+            ("NOW ABORT", "ERR syntax error"),
+            ("NOW LATER", "ERR syntax error"),
+            ("ABORT", "ERR No shutdown in progress."),
+        ] {
+            let outcome = client.request(&format!("SHUTDOWN {options}"));
+            assert!(matches!(outcome, Outcome::Done), "{options} stops the node");
+            assert_eq!(client.reply().to_short_text(), expected, "{options}");
+        }
+    }
+}

@@ -1,0 +1,366 @@
+//! CLUSTER subcommands that move slots: MIGRATESLOTS and related ones as in Valkey 9, SETSLOT as
+//! `redis-cli --cluster` uses it. Each slot moves as a whole, with all of its keys, while clients are served.
+
+use std::sync::Arc;
+
+use holdfast_cluster::gossip::view::{Owner, View};
+use holdfast_cluster::registry::change::Change;
+use holdfast_cluster::slots::migration_queue::{OrderError, SlotRequest};
+use holdfast_commands::context::CommandResult;
+use holdfast_ids::{NodeId, SlotRange};
+use holdfast_protocol::command_table::arguments::{is, slot_number};
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::resp::ReplyWriter;
+use holdfast_replication::{Handle, MoveName, MoveStage, SlotMove, new_move_name};
+
+use super::change::{Answer, answered, propose, ranges};
+use super::show::{known_node, nodes};
+use crate::admin::context::{Next, NodeContext, encoded};
+use crate::cluster::migration_states::{Mark, Marked};
+use crate::node::Node;
+use crate::platform;
+
+fn refused(text: impl Into<String>) -> CommandError {
+    CommandError::Text(text.into().into())
+}
+
+/// Finds the master whose id a client has sent.
+fn known_master(view: &View, word: &[u8]) -> CommandResult<NodeId> {
+    let node = known_node(view, word)?;
+    match view.node(node).is_some_and(|node| node.replica_of.is_none()) {
+        true => Ok(node),
+        false => Err(refused("ERR Target node is not a master")),
+    }
+}
+
+/// CLUSTER MIGRATESLOTS SLOTSRANGE start end [start end …] NODE node-id [SLOTSRANGE … NODE …]: starts the
+/// moves and replies without waiting for their end.
+pub fn migrate_slots(
+    context: &mut NodeContext<'_, '_, '_>,
+    handle: Handle,
+    rest: &[&[u8]],
+) -> CommandResult<Next> {
+    let view = handle.view();
+    let mut moves: Vec<(Vec<SlotRange>, NodeId)> = Vec::new();
+    let mut words = rest;
+    while let Some((first, after)) = words.split_first() {
+        let end = after.iter().position(|word| word.eq_ignore_ascii_case(b"node"));
+        // valkey-cli 9.1 sends this word with a NUL byte at its end.
+        let first = first.strip_suffix(b"\0").unwrap_or(first);
+        let (true, Some(end)) = (first.eq_ignore_ascii_case(b"slotsrange"), end) else {
+            return Err(CommandError::Syntax);
+        };
+        let (slots, named) = after.split_at(end);
+        let (Some(node), false) = (named.get(1), slots.is_empty()) else { return Err(CommandError::Syntax) };
+        let (slots, to) = (ranges(context, slots)?, known_master(&view, node)?);
+        if to == view.routes.me {
+            return Err(refused(
+                "ERR CLUSTER MIGRATESLOTS moves slots from this node to another one: name another master after NODE",
+            ));
+        }
+        for slot in slots.iter().flat_map(|range| range.slots()) {
+            if !matches!(view.owner(slot), Owner::Me(_)) {
+                return Err(refused(format!("ERR Slots are not served by this node: slot {slot}")));
+            }
+            if moves
+                .iter()
+                .flat_map(|(slots, _)| slots)
+                .any(|range| range.first <= slot && slot <= range.last)
+            {
+                return Err(refused(format!("ERR Slot {slot} specified multiple times")));
+            }
+        }
+        moves.push((slots, to));
+        words = &named[2..];
+    }
+    let answer: Answer = Box::pin(async move {
+        for (slots, to) in moves {
+            handle.move_slots(new_move_name(), slots, to).await?;
+        }
+        Ok(())
+    });
+    Ok(answered(context, answer))
+}
+
+/// A move's name as clients see it, in hexadecimal digits.
+fn shown(name: MoveName) -> String {
+    name.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// CLUSTER MIGRATION IMPORT|STATUS|CANCEL, as in Redis 8.4: sent to the target, the master that is to own the
+/// slots. Redis repeats a failed import until it is cancelled; holdfast does not repeat it.
+pub fn migration(
+    context: &mut NodeContext<'_, '_, '_>,
+    handle: Handle,
+    rest: &[&[u8]],
+) -> CommandResult<Next> {
+    let view = handle.view();
+    let is_over = |one: &SlotMove| one.stage.is_over();
+    match (rest[0].to_ascii_lowercase().as_slice(), &rest[1..]) {
+        (b"import", words @ [_, ..]) => {
+            let slots = ranges(context, words)?;
+            if view.myself().is_none_or(|me| me.replica_of.is_some()) {
+                return Err(refused("ERR slot migration not allowed on replica."));
+            }
+            let mut owners = slots.iter().flat_map(|range| range.slots()).map(|slot| view.owner(slot));
+            let first = owners.next();
+            match first {
+                Some(Owner::Other(_)) if owners.all(|owner| Some(owner) == first) => {}
+                Some(Owner::Me(_)) => {
+                    return Err(refused("ERR this node is already the owner of the slot range"));
+                }
+                _ => return Err(refused("ERR slots belong to different source nodes, or to none")),
+            }
+            let (name, me) = (new_move_name(), view.routes.me);
+            let protocol = context.session.protocol;
+            Ok(Next::ReplyLater(Box::pin(async move {
+                let begun = handle.move_slots(name, slots, me).await;
+                encoded(protocol, |reply| match begun {
+                    Ok(()) => reply.bulk(shown(name).as_bytes()),
+                    Err(text) => reply.error(&CommandError::Text(text.into())),
+                })
+            })))
+        }
+        (b"status", words) => {
+            let moves = handle.moves();
+            let wanted = if words.is_empty() { moves.iter().collect() } else { named(words, moves.iter())? };
+            let reply = &mut context.call.reply;
+            reply.array(wanted.len());
+            wanted.into_iter().rev().for_each(|one| show_task(one, reply));
+            Ok(Next::Reply)
+        }
+        (b"cancel", words) => {
+            let moves = handle.moves();
+            let under_way: Vec<&SlotMove> = moves.iter().filter(|one| !is_over(one)).collect();
+            let meant = named(words, under_way.iter().copied())?.len();
+            if meant > 0 && meant < under_way.len() {
+                return Err(refused(
+                    "ERR other moves are under way, and they can only be cancelled together: CANCEL ALL",
+                ));
+            }
+            let protocol = context.session.protocol;
+            Ok(Next::ReplyLater(Box::pin(async move {
+                let ended = if meant > 0 { handle.cancel_moves().await } else { Ok(Vec::new()) };
+                let is_cancelled = |one: &&SlotMove| one.stage == MoveStage::Cancelled;
+                encoded(protocol, |reply| match ended {
+                    Ok(ended) => reply.integer(ended.iter().filter(is_cancelled).count() as i64),
+                    Err(text) => reply.error(&CommandError::Text(text.into())),
+                })
+            })))
+        }
+        _ => Err(CommandError::unknown_subcommand(context.call.arguments)),
+    }
+}
+
+/// The moves that `ALL` or `ID id` names.
+fn named<'m>(words: &[&[u8]], moves: impl Iterator<Item = &'m SlotMove>) -> CommandResult<Vec<&'m SlotMove>> {
+    match words {
+        [all] if is(all, "ALL") => Ok(moves.collect()),
+        [word, id] if is(word, "ID") => Ok(moves.filter(|one| shown(one.name).as_bytes() == *id).collect()),
+        _ => Err(CommandError::Syntax),
+    }
+}
+
+fn show_task(one: &SlotMove, reply: &mut ReplyWriter<'_>) {
+    let slots: Vec<String> = one.slots.iter().map(ToString::to_string).collect();
+    let state = match one.stage {
+        MoveStage::Success => "completed",
+        stage => stage.name(),
+    };
+    let (began, ended) = (one.created_at_ms, if one.stage.is_over() { one.updated_at_ms } else { 0 });
+    let fields = [
+        ("id", shown(one.name)),
+        ("slots", slots.join(" ")),
+        ("source", one.from.to_string()),
+        ("dest", one.to.to_string()),
+        ("operation", if one.is_source { "migrate" } else { "import" }.to_owned()),
+        ("state", state.to_owned()),
+        ("last_error", one.last_error.clone()),
+        ("retries", "0".to_owned()),
+        ("create_time", began.to_string()),
+        ("start_time", began.to_string()),
+        ("end_time", ended.to_string()),
+    ];
+    reply.map(fields.len());
+    for (field, text) in fields {
+        reply.bulk(field.as_bytes());
+        reply.bulk(text.as_bytes());
+    }
+}
+
+/// CLUSTER GETSLOTMIGRATIONS
+pub fn get_slot_migrations(handle: &Handle, reply: &mut ReplyWriter<'_>) {
+    let moves = handle.moves();
+    reply.array(moves.len());
+    moves.iter().rev().for_each(|one| show(one, reply));
+}
+
+fn show(one: &SlotMove, reply: &mut ReplyWriter<'_>) {
+    // valkey-cli finds its move by this text, in which a single slot is a range, too.
+    let slots: Vec<String> =
+        one.slots.iter().map(|range| format!("{}-{}", range.first, range.last)).collect();
+    let texts = [
+        ("name", shown(one.name)),
+        ("operation", if one.is_source { "EXPORT" } else { "IMPORT" }.to_owned()),
+        ("slot_ranges", slots.join(" ")),
+        ("target_node", one.to.to_string()),
+        ("source_node", one.from.to_string()),
+    ];
+    reply.map(11);
+    for (field, text) in texts {
+        reply.bulk(field.as_bytes());
+        reply.bulk(text.as_bytes());
+    }
+    let times = [
+        ("create_time", one.created_at_ms),
+        ("last_update_time", one.updated_at_ms),
+        ("last_ack_time", one.updated_at_ms),
+    ];
+    for (field, at_ms) in times {
+        reply.bulk(field.as_bytes());
+        reply.integer((at_ms / 1000) as i64);
+    }
+    reply.bulk(b"state");
+    reply.bulk(one.stage.name().as_bytes());
+    reply.bulk(b"message");
+    reply.bulk(one.last_error.as_bytes());
+    reply.bulk(b"cow_size");
+    reply.integer(0);
+}
+
+/// CLUSTER CANCELSLOTMIGRATIONS: ends all moves from and to this node, and replies when they have ended. A
+/// move whose slots belong to the other master by then was too far.
+pub fn cancel_slot_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Handle) -> CommandResult<Next> {
+    if handle.moves().iter().all(|one| one.stage.is_over())
+        && handle.with_orders(|orders| orders.all().is_empty())
+    {
+        return Err(refused("ERR No migrations ongoing"));
+    }
+    let answer: Answer = Box::pin(async move {
+        let mut ended = handle.cancel_moves().await?;
+        ended.retain(|one| one.stage == MoveStage::Success);
+        let moved = ended.iter().flat_map(|one| &one.slots).map(ToString::to_string);
+        let moved: Vec<String> = moved.collect();
+        match moved.is_empty() {
+            true => Ok(()),
+            false => Err(format!("ERR it was too late to cancel: slots {} have moved", moved.join(" "))),
+        }
+    });
+    Ok(answered(context, answer))
+}
+
+/// CLUSTER SETSLOT slot IMPORTING|MIGRATING|NODE node-id, CLUSTER SETSLOT slot STABLE
+pub fn set_slot(
+    context: &mut NodeContext<'_, '_, '_>,
+    handle: Handle,
+    rest: &[&[u8]],
+) -> CommandResult<Next> {
+    let view = handle.view();
+    if view.myself().is_some_and(|me| me.replica_of.is_some()) {
+        return Err(refused("ERR You can use SETSLOT only with masters."));
+    }
+    let slot = slot_number(rest[0])?;
+    let is_mine = matches!(view.owner(slot), Owner::Me(_));
+    let marks = &context.node.slot_marks;
+    let mark = match (rest[1].to_ascii_lowercase().as_slice(), &rest[2..]) {
+        (b"migrating", [_]) if !is_mine => {
+            return Err(refused(format!("ERR I'm not the owner of hash slot {slot}")));
+        }
+        (b"migrating", [node]) => Mark::Migrating(known_master(&view, node)?),
+        (b"importing", [_]) if is_mine => {
+            return Err(refused(format!("ERR I'm already the owner of hash slot {slot}")));
+        }
+        (b"importing", [node]) => Mark::Importing(known_master(&view, node)?),
+        (b"stable", []) => {
+            marks.take(slot);
+            if handle.with_orders(|orders| orders.all().contains_key(&slot)) {
+                let withdrawn = async move { handle.withdraw_orders(|ordered| *ordered == slot).await };
+                return Ok(answered(context, Box::pin(withdrawn)));
+            }
+            context.call.reply.ok();
+            return Ok(Next::Reply);
+        }
+        (b"node", [node]) => {
+            let to = known_master(&view, node)?;
+            let position = match marks.take(slot) {
+                Some(Marked { mark: Mark::Migrating(target), position }) if target == to => position,
+                Some(Marked { mark: Mark::Importing(_), position }) if to == view.routes.me => position,
+                _ => 0,
+            };
+            let answer = assign_or_move(context.node, handle, SlotRequest { slot, to, position });
+            return Ok(answered(context, answer));
+        }
+        _ => {
+            return Err(refused(
+                "ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP",
+            ));
+        }
+    };
+    let marked = Marked::after(context.session.last_mark, mark);
+    context.session.last_mark = Some(marked);
+    marks.mark(slot, marked);
+    context.call.reply.ok();
+    Ok(Next::Reply)
+}
+
+/// Makes a master the owner of the slot with all of its keys, whichever node owns it now. The result comes
+/// when the move is complete, or when the slot's master has committed the order
+/// ([`holdfast_cluster::slots::migration_queue`]).
+pub fn assign_or_move(node: &Arc<Node>, handle: Handle, request: SlotRequest) -> Answer {
+    let (view, SlotRequest { slot, to, .. }) = (handle.view(), request);
+    let route = match view.owner(slot) {
+        Owner::Unassigned => {
+            return propose(handle, Change::AssignSlots { node: to, slots: SlotRange::fold([slot]) });
+        }
+        Owner::Me(route) | Owner::MyMaster(route) | Owner::Other(route) => route,
+    };
+    if route.master == to {
+        let leaves = handle.with_orders(|orders| orders.all().contains_key(&slot)) && to == view.routes.me;
+        let result = if leaves { Err(OrderError::Elsewhere(slot).to_string()) } else { Ok(()) };
+        return Box::pin(std::future::ready(result));
+    }
+    let (node, from) = (node.clone(), route.shard);
+    Box::pin(async move {
+        handle.order_slot(request).await?;
+        node.slot_marks.expect_move(slot, from, platform::monotonic_ms());
+        Ok(())
+    })
+}
+
+/// CLUSTER NODES. It waits a moment for the moves that this node has answered with OK, so that a tool that
+/// begins right after a reshard finds all masters in agreement.
+pub fn nodes_after_moves(context: &mut NodeContext<'_, '_, '_>, handle: Handle) -> Next {
+    const LOOK_AGAIN_MS: u64 = 2;
+    let mut expected = context.node.slot_marks.expected_moves(&handle.view(), platform::monotonic_ms());
+    if expected.is_empty() || context.in_transaction {
+        let text = nodes_text(context.node, &handle, context.call.data.now_ms());
+        context.call.reply.verbatim(b"txt", text.as_bytes());
+        return Next::Reply;
+    }
+    let (node, protocol) = (context.node.clone(), context.session.protocol);
+    Next::ReplyLater(Box::pin(async move {
+        while !expected.is_empty() {
+            platform::sleep_ms(LOOK_AGAIN_MS).await;
+            let (view, now_ms) = (handle.view(), platform::monotonic_ms());
+            expected.retain(|one| one.is_awaited(&view, now_ms));
+        }
+        let text = nodes_text(&node, &handle, platform::wall_clock_ms());
+        encoded(protocol, |reply| reply.verbatim(b"txt", text.as_bytes()))
+    }))
+}
+
+/// An ordered slot is shown as migrating, so that `redis-cli --cluster check` reports a move that fails.
+fn nodes_text(node: &Node, handle: &Handle, now_ms: u64) -> String {
+    let view = handle.view();
+    node.slot_marks.remove_outdated(&view, platform::monotonic_ms());
+    let mut marks = node.slot_marks.all();
+    handle.with_orders(|orders| {
+        for (&slot, order) in orders.all() {
+            if let (Owner::Me(_), Some(target)) = (view.owner(slot), view.registry.shards.get(&order.to)) {
+                marks.insert(slot, Mark::Migrating(target.master));
+            }
+        }
+    });
+    let marks: Vec<String> = marks.into_iter().map(|(slot, mark)| mark.as_shown(slot)).collect();
+    nodes(&view, now_ms, &marks)
+}

@@ -1,0 +1,133 @@
+//! CONFIG GET|SET|REWRITE|RESETSTAT|HELP
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use holdfast_commands::context::CommandResult;
+use holdfast_protocol::command_table::CommandId;
+use holdfast_protocol::command_table::arguments::is;
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::help;
+use holdfast_protocol::resp::ReplyWriter;
+
+use super::acl;
+use super::context::{Next, NodeContext};
+use crate::acl::{DEFAULT, Subject, lines};
+use crate::client::session::Session;
+use crate::cluster::bus_address;
+use crate::config::{Caller, SetError};
+use crate::node::Node;
+
+fn caller(node: &Node, session: &Session) -> Caller {
+    let (id, words): (_, &[&[u8]]) = (CommandId::Acl, &[b"acl", b"setuser", DEFAULT.as_bytes()]);
+    let set_user = Subject { id, spec: id.spec_for(words), words, database: session.database() };
+    Caller {
+        manages_users: session.login.user.check(&set_user).is_ok(),
+        // A node that is cut off may have missed the end of this user. An archive would outlast the doubt.
+        may_set_protected: !session.login.is_in_doubt
+            && node.config.snapshot().enable_protected_configs.allows(session.info.address.ip()),
+    }
+}
+
+/// CONFIG
+pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    let arguments = context.call.arguments;
+    let node: &Node = context.node;
+    let reply = &mut context.call.reply;
+    let caller = caller(node, context.session);
+    match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
+        (b"get", patterns) => get(node, patterns, caller, reply),
+        (b"set", pairs) => {
+            let is_password = |name: &&[u8]| name.eq_ignore_ascii_case(b"requirepass");
+            // A password that only the master had would leave the replicas open, and end in a failover.
+            let is_for_all =
+                context.session.info.is_of_service_port || node.users.table().rules.contains_key(DEFAULT);
+            let changes_user = is_for_all && pairs.iter().step_by(2).any(is_password);
+            if changes_user && context.in_transaction {
+                return Err(CommandError::NotInTransaction);
+            }
+            set(node, pairs, caller)?;
+            if changes_user {
+                return acl::set_default_password(context, &node.config.snapshot().requirepass);
+            }
+            reply.ok();
+        }
+        (b"rewrite", []) => {
+            node.config.rewrite(&lines::text_of(&node.users.table().rules)).map_err(|error| {
+                match node.config.file() {
+                    None => CommandError::Text(format!("ERR {error}").into()),
+                    Some(_) => CommandError::Text(format!("ERR Rewriting config file: {error}").into()),
+                }
+            })?;
+            reply.ok();
+        }
+        (b"resetstat", []) => {
+            node.stats.reset();
+            node.clients.evicted.reset();
+            node.scripts.evicted.store(0, Relaxed);
+            node.slot_costs.reset(|_| true);
+            node.store.slots().reset_expired_fields();
+            holdfast_storage::reset_deferred_free_counts();
+            reply.ok();
+        }
+        (b"help", []) => help::reply(reply, arguments),
+        _ => return Err(CommandError::unknown_subcommand(arguments)),
+    }
+    Ok(Next::Reply)
+}
+
+fn get(node: &Node, patterns: &[&[u8]], caller: Caller, reply: &mut ReplyWriter<'_>) {
+    let found = node.config.get(patterns, caller);
+    reply.map(found.len());
+    for (name, value) in found {
+        // The setting is kept, also by CONFIG REWRITE: it counts when the node has become a member.
+        let is_without_effect = name == "write-ack" && node.cluster.is_none();
+        reply.bulk(name.as_bytes());
+        reply.bulk(if is_without_effect { b"local" } else { value.as_bytes() });
+    }
+}
+
+fn set(node: &Node, words: &[&[u8]], caller: Caller) -> CommandResult {
+    let (pairs, []) = words.as_chunks::<2>() else { return Err(CommandError::Syntax) };
+    let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|&[name, value]| (name, value)).collect();
+    let announced = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(b"cluster-announce-ip"));
+    if let Some((_, host)) = announced.filter(|_| node.cluster.is_some()) {
+        bus_address::check_announced(&node.config.snapshot(), &String::from_utf8_lossy(host))
+            .map_err(|why| CommandError::Text(format!("ERR CONFIG SET failed - {why}").into()))?;
+    }
+    let wants_replicas = |(name, value): &(&[u8], &[u8])| is(name, "WRITE-ACK") && is(value, "IN-SYNC");
+    if node.cluster.is_none() && pairs.iter().any(wants_replicas) {
+        let text = "ERR CONFIG SET failed - a lone node has no replica to wait for: write-ack in-sync needs a replica set or a cluster";
+        return Err(CommandError::Text(text.into()));
+    }
+    let changed = node
+        .config
+        .set(&pairs, caller)
+        .map_err(|error: SetError| CommandError::Text(error.to_string().into()))?;
+    node.apply_config(&changed);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::client::session::Session;
+    use crate::node::testing::TestNode;
+
+    #[test]
+    fn a_lone_node_does_not_claim_that_writes_wait_for_replicas_and_keeps_the_setting_for_later() {
+        let test = TestNode::standalone();
+        assert_eq!(test.client().call("CONFIG GET write-ack"), "[write-ack local]");
+        assert!(test.client().call("CONFIG SET write-ack in-sync").contains("needs a replica set"));
+        assert_eq!(test.node.config.snapshot().write_ack, crate::config::WriteAck::InSync);
+        assert_eq!(TestNode::cluster().client().call("CONFIG GET write-ack"), "[write-ack in-sync]");
+    }
+
+    #[test]
+    fn by_default_only_a_client_on_this_machine_changes_protected_directives() {
+        let test = TestNode::standalone();
+        let (mut local, mut remote) = (test.client(), test.client());
+        let address = ([192, 0, 2, 1], 1).into();
+        remote.session = Session::new(test.node.clients.connect(address, address, 0), test.node.new_login());
+        assert!(remote.call("CONFIG SET archive-keep 1").contains("can't set protected config"));
+        assert_eq!(local.call("CONFIG SET archive-keep 1"), "OK");
+    }
+}

@@ -1,0 +1,76 @@
+//! FAILOVER: the master of a replica set and one of its replicas change places.
+
+use holdfast_commands::context::CommandResult;
+use holdfast_protocol::command_table::arguments::{integer, is};
+use holdfast_protocol::command_table::errors::CommandError;
+
+use super::context::{Next, NodeContext};
+use crate::cluster::handover::{self, HandoverError};
+
+fn refused(why: &str) -> CommandError {
+    CommandError::Text(format!("ERR {why}").into())
+}
+
+fn failed(error: HandoverError) -> CommandError {
+    CommandError::Text(error.to_string().into())
+}
+
+/// `FAILOVER [TO host port] [TIMEOUT ms]`, `FAILOVER ABORT`. Any member takes them. Unlike Redis, it answers
+/// when the outcome is known.
+pub fn failover(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    let Some(cluster) = context.node.replica_set().cloned() else {
+        return Err(refused(match context.node.cluster {
+            Some(_) => "FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
+            None => {
+                "FAILOVER needs a replica set, and this node is alone. docs/replica-set.md says how it becomes one"
+            }
+        }));
+    };
+    let (protocol, mut words) = (context.session.protocol, &context.call.arguments[1..]);
+    if matches!(words, [word] if is(word, "ABORT")) {
+        return Ok(Next::ok_later(
+            protocol,
+            async move { handover::abort(&cluster, None).await.map_err(failed) },
+        ));
+    }
+    let (mut target, mut timeout_ms) = (None, None);
+    while !words.is_empty() {
+        words = match words {
+            [word, ms, rest @ ..] if is(word, "TIMEOUT") && timeout_ms.is_none() => {
+                let ms = u64::try_from(integer(ms)?).ok().filter(|ms| *ms > 0);
+                timeout_ms = Some(ms.ok_or_else(|| refused("FAILOVER timeout must be greater than 0"))?);
+                rest
+            }
+            [word, host, port, rest @ ..] if is(word, "TO") && target.is_none() => {
+                let port = u16::try_from(integer(port)?).ok().filter(|port| *port > 0);
+                let port = port.ok_or_else(|| failed(HandoverError::NotAReplica))?;
+                target = Some((String::from_utf8_lossy(host).into_owned(), port));
+                rest
+            }
+            [word, ..] if is(word, "FORCE") => {
+                return Err(refused(
+                    "FAILOVER always waits for the replica. To replace a master that does not answer, send CLUSTER FAILOVER FORCE to the replica",
+                ));
+            }
+            _ => return Err(CommandError::Syntax),
+        };
+    }
+    Ok(Next::ok_later(protocol, async move {
+        handover::hand_over(&cluster, target, timeout_ms).await.map_err(failed)
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::node::testing::TestNode;
+
+    #[test]
+    fn outside_a_replica_set_failover_says_what_to_use_instead() {
+        for (test, advice) in
+            [(TestNode::standalone(), "replica set"), (TestNode::cluster(), "CLUSTER FAILOVER")]
+        {
+            let refusal = test.client().call("FAILOVER");
+            assert!(refusal.starts_with("ERR") && refusal.contains(advice), "{refusal}");
+        }
+    }
+}

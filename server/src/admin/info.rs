@@ -1,0 +1,537 @@
+//! INFO: Redis's sections and field names, and holdfast's own section `# Log`.
+
+use std::cell::LazyCell;
+use std::fmt::Write as _;
+use std::sync::atomic::Ordering::Relaxed;
+
+use holdfast_commands::context::CommandResult;
+use holdfast_ids::DatabaseId;
+use holdfast_lua::scripts::LuaMemory;
+use holdfast_protocol::command_table::RowNumber;
+use holdfast_storage::log::LogHealth;
+use holdfast_storage::slots::Survey;
+
+use super::context::{Next, NodeContext};
+use super::info_replication;
+use super::memory::MemoryFigures;
+use crate::client::pause::PauseMode;
+use crate::client::pubsub::SubscriptionKind;
+use crate::config::AppendFsync;
+use crate::node::Node;
+use crate::node::service_state::Way;
+use crate::platform;
+use crate::stats::counters::{DurationBucket, Rate};
+
+/// A survey of all slots. One INFO makes at most one, and none if its sections have nothing to look for.
+type LazySurvey<'s> = LazyCell<Survey, &'s dyn Fn() -> Survey>;
+
+/// The function that writes a section.
+#[derive(Clone, Copy)]
+enum Section {
+    Plain(fn(&Node, &mut String)),
+    Surveyed(fn(&Node, &LazySurvey<'_>, &mut String)),
+}
+
+/// Every section in the order of INFO's output: its name, whether plain INFO includes it, and the function
+/// that writes it.
+const SECTIONS: &[(&str, bool, Section)] = &[
+    ("Server", true, Section::Plain(server)),
+    ("Clients", true, Section::Surveyed(clients)),
+    ("Memory", true, Section::Plain(memory)),
+    ("Persistence", true, Section::Plain(persistence)),
+    ("Log", true, Section::Plain(log)),
+    ("Stats", true, Section::Surveyed(stats)),
+    ("Replication", true, Section::Plain(replication)),
+    ("CPU", true, Section::Plain(cpu)),
+    ("Modules", true, Section::Plain(modules)),
+    ("Commandstats", false, Section::Plain(commandstats)),
+    ("Errorstats", true, Section::Plain(errorstats)),
+    ("Latencystats", false, Section::Plain(latencystats)),
+    ("Cluster", true, Section::Plain(cluster)),
+    ("Keyspace", true, Section::Surveyed(keyspace)),
+];
+
+/// INFO [section …]
+pub fn info(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    let wanted: Vec<String> = context.call.arguments[1..]
+        .iter()
+        .map(|word| String::from_utf8_lossy(word).to_ascii_lowercase())
+        .collect();
+    let text = describe(context.node, &wanted);
+    context.call.reply.verbatim(b"txt", text.as_bytes());
+    Ok(Next::Reply)
+}
+
+fn describe(node: &Node, wanted: &[String]) -> String {
+    describe_with(node, wanted, &|| node.store.slots().survey(platform::wall_clock_ms()))
+}
+
+/// Plain INFO, without locking a slot: the fields that need a look at the keys are 0.
+pub fn without_locks(node: &Node) -> String {
+    describe_with(node, &[], &Survey::default)
+}
+
+fn describe_with(node: &Node, wanted: &[String], make_survey: &dyn Fn() -> Survey) -> String {
+    let mut text = String::new();
+    let survey = LazySurvey::new(make_survey);
+    for &(name, by_default, section) in SECTIONS {
+        let chosen = if wanted.is_empty() {
+            by_default
+        } else {
+            wanted.iter().any(|word| match word.as_str() {
+                "default" => by_default,
+                "all" | "everything" => true,
+                word => name.eq_ignore_ascii_case(word),
+            })
+        };
+        if chosen {
+            if !text.is_empty() {
+                text.push_str("\r\n");
+            }
+            line(&mut text, format_args!("# {name}"));
+            match section {
+                Section::Plain(write) => write(node, &mut text),
+                Section::Surveyed(write) => write(node, &survey, &mut text),
+            }
+        }
+    }
+    text
+}
+
+fn line(text: &mut String, content: std::fmt::Arguments<'_>) {
+    write!(text, "{content}\r\n").expect("writing to a String cannot fail");
+}
+
+macro_rules! fields {
+    ($text:expr, $($name:literal: $value:expr),+ $(,)?) => {
+        $(line($text, format_args!(concat!($name, ":{}"), $value));)+
+    };
+}
+
+fn server(node: &Node, text: &mut String) {
+    let uptime = platform::wall_clock_ms().saturating_sub(node.started_at_ms) / 1000;
+    let config = node.config.snapshot();
+    fields!(text,
+        "redis_version": config.announced_version,
+        "redis_git_sha1": "00000000",
+        "redis_git_dirty": 0,
+        "redis_build_id": 0,
+        "holdfast_version": env!("CARGO_PKG_VERSION"),
+        "redis_mode": if node.is_sharded() { "cluster" } else { "standalone" },
+        "os": platform::operating_system(),
+        "arch_bits": usize::BITS,
+        "monotonic_clock": "POSIX clock_gettime",
+        "multiplexing_api": "epoll",
+        "process_id": std::process::id(),
+        "process_supervised": if node.supervised { "systemd" } else { "no" },
+        "run_id": node.run_id,
+        "tcp_port": config.port,
+        "server_time_usec": platform::wall_clock_ms() * 1000,
+        "uptime_in_seconds": uptime,
+        "uptime_in_days": uptime / 86_400,
+        "hz": config.hz,
+        "configured_hz": config.hz,
+        "executable": platform::executable(),
+        "config_file": node.config.file().map(|path| path.display().to_string()).unwrap_or_default(),
+        "io_uring_workers": node.stats.io_uring_workers.get(),
+        "io_threads_active": u8::from(node.worker_count > 1),
+        "tls_certificate_ends_at": node.stats.certificate_ends_at_s.get(),
+    );
+}
+
+fn clients(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
+    let all = node.clients.all();
+    let largest = |of: fn(&crate::client::clients::ClientInfo) -> usize| {
+        all.iter().map(|client| of(client)).max().unwrap_or(0)
+    };
+    let count =
+        |is: fn(&crate::client::clients::ClientInfo) -> bool| all.iter().filter(|client| is(client)).count();
+    let watching = count(|client| client.watched.load(Relaxed) > 0);
+    let nothing = Survey::default();
+    let keys = if watching + count(|client| client.blocked.lock().is_some()) > 0 { survey } else { &nothing };
+    fields!(text,
+        "connected_clients": all.len(),
+        "cluster_connections": node.cluster.as_ref().map_or(0, |cluster| cluster.link_count()),
+        "maxclients": node.config.snapshot().maxclients,
+        "client_recent_max_input_buffer": largest(|client| client.query_buffer_bytes.load(Relaxed)),
+        "client_recent_max_output_buffer": largest(|client| client.output_buffer_bytes.load(Relaxed)),
+        "blocked_clients": count(|client| client.is_waiting.load(Relaxed)),
+        "tracking_clients": node.tracking.sizes().clients,
+        "pubsub_clients": count(|client| client.subscription_counts.iter().any(|count| count.load(Relaxed) > 0)),
+        "watching_clients": watching,
+        "clients_in_timeout_table": node.stats.blocked_with_timeout.get(),
+        "total_watched_keys": keys.watched_keys,
+        "total_blocking_keys": keys.awaited_keys,
+        "total_blocking_keys_on_nokey": keys.keys_with_awaited_deletion,
+        "paused_actions": match node.pause.of_clients(platform::wall_clock_ms()) {
+            None => "none",
+            Some(PauseMode::Writes) => "write",
+            Some(PauseMode::All) => "all",
+        },
+        "longest_running_script_ms": node.scripts.longest_running_ms(platform::monotonic_ms()),
+    );
+}
+
+fn memory(node: &Node, text: &mut String) {
+    let memory = MemoryFigures::of(node);
+    let config = node.config.snapshot();
+    let (pending, freed) = holdfast_storage::deferred_free_counts();
+    let libraries = node.libraries.now();
+    let (machine, lua) = (platform::total_memory_bytes(), LuaMemory::total_bytes() as u64);
+    fields!(text,
+        "used_memory": memory.used,
+        "used_memory_human": human(memory.used),
+        "used_memory_rss": memory.resident,
+        "used_memory_rss_human": human(memory.resident),
+        "used_memory_peak": memory.peak,
+        "used_memory_peak_human": human(memory.peak),
+        "used_memory_peak_perc": format_args!("{:.2}%", memory.peak_percent()),
+        "used_memory_overhead": memory.overhead(),
+        "used_memory_startup": memory.startup,
+        "used_memory_dataset": memory.dataset,
+        "used_memory_dataset_perc": format_args!("{:.2}%", memory.dataset_percent()),
+        "allocator_allocated": memory.used,
+        "allocator_active": memory.allocator_resident,
+        "allocator_resident": memory.allocator_resident,
+        "total_system_memory": machine,
+        "total_system_memory_human": human(machine),
+        "used_memory_lua": lua,
+        "used_memory_vm_eval": lua,
+        "used_memory_lua_human": human(lua),
+        "used_memory_scripts_eval": memory.scripts,
+        "number_of_cached_scripts": node.scripts.size().0,
+        "number_of_functions": libraries.function_count(),
+        "number_of_libraries": libraries.libraries.len(),
+        // Functions run in the Lua states of scripts.
+        "used_memory_vm_functions": 0,
+        "used_memory_vm_total": lua,
+        "used_memory_vm_total_human": human(lua),
+        "used_memory_functions": memory.functions,
+        "used_memory_scripts": memory.scripts + memory.functions,
+        "used_memory_scripts_human": human(memory.scripts + memory.functions),
+        "maxmemory": config.maxmemory,
+        "maxmemory_human": human(config.maxmemory),
+        "maxmemory_policy": config.maxmemory_policy,
+    );
+    for (name, excess) in [
+        ("allocator_frag", memory.allocator_fragmentation()),
+        ("rss_overhead", memory.rss_overhead()),
+        ("mem_fragmentation", memory.fragmentation()),
+    ] {
+        line(text, format_args!("{name}_ratio:{:.2}", excess.ratio));
+        line(text, format_args!("{name}_bytes:{}", excess.bytes));
+    }
+    fields!(text,
+        // All of `used_memory` counts for `maxmemory`.
+        "mem_not_counted_for_evict": 0,
+        // Replicas are served from the log on the disk.
+        "mem_replication_backlog": 0,
+        "mem_total_replication_buffers": 0,
+        "mem_clients_slaves": 0,
+        "mem_clients_normal": memory.clients,
+        "mem_cluster_links": memory.links,
+        "mem_aof_buffer": memory.log_buffer,
+        "mem_allocator": "mimalloc",
+        "active_defrag_running": 0,
+        "lazyfree_pending_objects": pending,
+        "lazyfreed_objects": freed,
+    );
+}
+
+/// Writes fields of Redis that count what holdfast never does.
+fn zeros(text: &mut String, names: &[&str]) {
+    names.iter().for_each(|name| line(text, format_args!("{name}:0")));
+}
+
+fn human(bytes: u64) -> String {
+    let value = bytes as f64;
+    match bytes {
+        0..1024 => format!("{bytes}B"),
+        1024..1_048_576 => format!("{:.2}K", value / 1024.0),
+        1_048_576..1_073_741_824 => format!("{:.2}M", value / 1_048_576.0),
+        _ => format!("{:.2}G", value / 1_073_741_824.0),
+    }
+}
+
+fn persistence(node: &Node, text: &mut String) {
+    let checkpoint = node.store.checkpoint_stats();
+    let health = node.store.log().health();
+    let stats = node.store.log().stats();
+    let scrub = node.store.scrub_stats();
+    let positions = node.store.log().positions();
+    let is_sync_due = node.config.snapshot().appendfsync != AppendFsync::No
+        && positions.durable_lsn() < positions.written_lsn();
+    fields!(text,
+        "loading": 0,
+        "async_loading": 0,
+        "rdb_changes_since_last_save": node.store.changes_since_checkpoint(),
+        "rdb_bgsave_in_progress": u8::from(checkpoint.running),
+        "rdb_last_save_time": checkpoint.last_at_ms / 1000,
+        "rdb_last_bgsave_status": if checkpoint.failed > 0 { "err" } else { "ok" },
+        "failed_checkpoints": checkpoint.failed,
+        "rdb_last_bgsave_time_sec": checkpoint.last_took_ms / 1000,
+        "rdb_current_bgsave_time_sec": checkpoint.running_ms.map_or(-1, |ms| ms as i64 / 1000),
+        "rdb_saves": checkpoint.completed,
+        // Expired keys are loaded, too, and are deleted afterwards.
+        "rdb_last_load_keys_expired": 0,
+        "rdb_last_load_keys_loaded": node.store.keys_at_start(),
+        "aof_enabled": 1,
+        // The log is never rewritten: checkpoints keep it short.
+        "aof_rewrite_in_progress": 0,
+        "aof_rewrite_scheduled": 0,
+        "aof_last_rewrite_time_sec": -1,
+        "aof_current_rewrite_time_sec": -1,
+        "aof_rewrites": 0,
+        "aof_pending_rewrite": 0,
+        "aof_last_bgrewrite_status": "ok",
+        "aof_last_write_status": if matches!(health, LogHealth::Good) { "ok" } else { "err" },
+        "aof_current_size": stats.bytes,
+        "aof_base_size": node.store.manifest().image_bytes(),
+        "aof_buffer_length": stats.unwritten_bytes,
+        "aof_pending_bio_fsync": u8::from(is_sync_due),
+        "aof_delayed_fsync": stats.slow_fsyncs,
+        "scrub_in_progress": u8::from(scrub.running),
+        "scrub_pass_bytes": scrub.pass_bytes,
+        "scrub_pass_bytes_left": scrub.bytes_left,
+        "scrub_passes": scrub.passes,
+        "scrub_last_pass_time": scrub.last_pass_at_ms / 1000,
+        "scrub_last_pass_ms": scrub.last_pass_took_ms,
+        "scrub_damage_found": scrub.found,
+        "scrub_damage_mended": scrub.repaired,
+        "scrub_damage_unmended": scrub.unrepaired,
+        "scrub_last_damage": scrub.last_damage,
+    );
+    archive(node, text);
+    // holdfast never forks.
+    zeros(text, &["current_cow_peak", "current_cow_size", "current_cow_size_age", "rdb_last_cow_size"]);
+    zeros(text, &["aof_last_cow_size", "module_fork_in_progress", "module_fork_last_cow_size"]);
+    // Left out when the operating system does not say it: then the disk has other troubles, which the log's
+    // health shows.
+    if let Ok((free_bytes, needed_bytes)) = node.store.disk_space() {
+        fields!(text, "disk_free_bytes": free_bytes, "checkpoint_needs_bytes": needed_bytes);
+    }
+}
+
+fn archive(node: &Node, text: &mut String) {
+    let config = node.config.snapshot();
+    let (report, log) = (node.archive.report(&config), node.store.log());
+    let (lacks_from, backlog_max) = node.store.kept_for_archive();
+    let backlog = lacks_from
+        .map_or(0, |from| log.positions().written_lsn().0.saturating_sub(from.max(log.first_lsn()).0));
+    let health = report.health(&node.store, &config);
+    fields!(text,
+        "archive_state": health.name(),
+        "archive_url": config.archive,
+        "archive_behind_s": report.behind_ms() / 1000,
+        "archive_restorable_from_ms": report.progress.stretch.and(report.progress.restorable_from_ms).unwrap_or(0),
+        "archive_last_error": report.trouble(health),
+        "archive_checked_ms": report.verdict.checked_ms,
+        "archive_lost_until_ms": report.verdict.lost_until_ms.unwrap_or(0),
+        "archive_delay_s": config.archive_delay,
+        "archive_keep_days": config.archive_keep,
+        "archive_backlog_setting": config.archive_backlog,
+        "archive_backlog_bytes": backlog,
+        "archive_backlog_max_bytes": backlog_max,
+        "archive_log_bytes": report.progress.log_bytes,
+        "archive_uploaded_bytes": report.progress.uploaded_bytes,
+        "archive_uploaded_objects": report.progress.uploaded_objects,
+    );
+}
+
+fn log(node: &Node, text: &mut String) {
+    let log = node.store.log();
+    let (positions, stats, health) = (log.positions(), log.stats(), log.health());
+    let view = node.cluster.as_ref().map(|cluster| cluster.view());
+    let own_report = view.and_then(|view| view.node(view.routes.me)?.liveness.positions);
+    let is_outdated = own_report.is_some_and(|report| report.outdated);
+    fields!(text,
+        "log_health": health.name(),
+        "log_failure": if let LogHealth::Poisoned(reason) = &health { reason.as_str() } else { "" },
+        "log_may_lack_writes": u8::from(!node.store.directory().is_log_complete() || node.store.is_damaged() || is_outdated),
+        "log_epoch": log.epoch(),
+        "log_first_lsn": log.first_lsn(),
+        "log_written_lsn": positions.written_lsn(),
+        "log_durable_lsn": positions.durable_lsn(),
+        "log_committed_lsn": positions.committed_lsn(),
+        "log_segments": stats.segments,
+        "log_bytes": stats.bytes,
+        "log_fsyncs": stats.fsyncs,
+        "log_last_fsync_us": stats.last_fsync_us,
+        "log_slow_fsync_ms": log.slow_sync_ms(),
+        "log_checkpoint_lsn": node.store.checkpoint_stats().covered_lsn,
+        "set_aside_folders": node.store.set_aside_folders().map_or_else(|error| error.to_string(), |folders| folders.join(" ")),
+        "log_set_aside": node.store.set_aside_count().map_or_else(|error| error.to_string(), |count| count.to_string()),
+    );
+}
+
+fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
+    let stats = &node.stats;
+    let tracking = node.tracking.sizes();
+    let catch_ups = node.peers().map(|peers| peers.catch_ups()).unwrap_or_default();
+    let (slots, rates) = (node.store.slots(), &stats.rates);
+    let kbps = |rate: &Rate| format!("{:.2}", rate.per_second() as f64 / 1024.0);
+    let expired_percent = if slots.volatile_count() > 0 { survey.expired_percent() } else { 0.0 };
+    let if_threaded = |count| if node.worker_count > 1 { count } else { 0 };
+    fields!(text,
+        "total_connections_received": stats.connections.get(),
+        "total_commands_processed": stats.commands.get(),
+        "instantaneous_ops_per_sec": rates.commands.per_second(),
+        "instantaneous_p99_usec": rates.p99().map_or(0, DurationBucket::microseconds),
+        "total_net_input_bytes": stats.input_bytes.get(),
+        "total_net_output_bytes": stats.output_bytes.get(),
+        "total_net_repl_input_bytes": node.peers().map_or(0, |peers| peers.stream_received_bytes()),
+        "total_net_repl_output_bytes": node.peers().map_or(0, |peers| peers.stream_sent_bytes()),
+        "instantaneous_input_kbps": kbps(&rates.input),
+        "instantaneous_output_kbps": kbps(&rates.output),
+        "instantaneous_input_repl_kbps": kbps(&rates.stream_input),
+        "instantaneous_output_repl_kbps": kbps(&rates.stream_output),
+        "rejected_connections": stats.rejected_connections.get(),
+        "sync_full": catch_ups.full,
+        "sync_partial_ok": catch_ups.partial,
+        "sync_partial_err": catch_ups.partial_refused,
+        "expired_keys": stats.expired_keys.get(),
+        // Redis's name, and Valkey's.
+        "expired_subkeys": slots.expired_fields(),
+        "expired_fields": slots.expired_fields(),
+        "expired_stale_perc": format_args!("{expired_percent:.2}"),
+        "expired_time_cap_reached_count": stats.expiry_time_outs.get(),
+        "expire_cycle_cpu_milliseconds": stats.expiry_us.get() / 1000,
+        "evicted_keys": stats.evicted_keys.get(),
+        "evicted_clients": node.clients.evicted.get(),
+        "evicted_scripts": node.scripts.evicted.load(Relaxed),
+        "total_eviction_exceeded_time": stats.over_memory_total_ms.get(),
+        "current_eviction_exceeded_time": stats.over_memory_now_ms.get(),
+        "keyspace_hits": stats.keyspace_hits.get(),
+        "keyspace_misses": stats.keyspace_misses.get(),
+        "pubsub_channels": node.channels.count_of(SubscriptionKind::Channel),
+        "pubsub_patterns": node.channels.count_of(SubscriptionKind::Pattern),
+        "tracking_total_keys": tracking.keys,
+        "tracking_total_items": tracking.items,
+        "tracking_total_prefixes": tracking.prefixes,
+        "pubsubshard_channels": node.channels.count_of(SubscriptionKind::ShardChannel),
+        // MIGRATE opens a connection each time.
+        "migrate_cached_sockets": 0,
+        "total_error_replies": stats.error_replies.get(),
+        "total_reads_processed": stats.reads.get(),
+        "total_writes_processed": stats.writes.get(),
+        "io_threaded_reads_processed": if_threaded(stats.reads.get()),
+        "io_threaded_writes_processed": if_threaded(stats.writes.get()),
+        "client_query_buffer_limit_disconnections": stats.input_limit_disconnections.get(),
+        "client_output_buffer_limit_disconnections": stats.output_limit_disconnections.get(),
+        "acl_access_denied_auth": stats.wrong_passwords.get(),
+        "acl_access_denied_cmd": stats.denied_commands.get(),
+        "acl_access_denied_key": stats.denied_keys.get(),
+        "acl_access_denied_channel": stats.denied_channels.get(),
+        "acl_access_denied_tls_cert": stats.denied_certificates.get(),
+        "acl_access_denied_db": stats.denied_databases.get(),
+    );
+    // holdfast has no fork and no defragmentation. Its replicas take no writes, and run no commands
+    // of their master.
+    zeros(text, &["latest_fork_usec", "total_forks", "active_defrag_hits", "active_defrag_misses"]);
+    zeros(text, &["active_defrag_key_hits", "active_defrag_key_misses"]);
+    zeros(text, &["slave_expires_tracked_keys", "unexpected_error_replies"]);
+}
+
+fn replication(node: &Node, text: &mut String) {
+    info_replication::write(node, |name, value| line(text, format_args!("{name}:{value}")));
+}
+
+fn cpu(node: &Node, text: &mut String) {
+    // Redis's main thread runs the commands, so boards take its time for the load of one worker.
+    let worker = node.stats.first_worker.get().map(|&thread| platform::cpu_seconds_of(thread));
+    let (worker_system, worker_user) = worker.unwrap_or_default();
+    let (system, user) = platform::cpu_seconds();
+    fields!(text,
+        "used_cpu_sys": format_args!("{system:.6}"),
+        "used_cpu_user": format_args!("{user:.6}"),
+        // holdfast starts no other process.
+        "used_cpu_sys_children": "0.000000",
+        "used_cpu_user_children": "0.000000",
+        "used_cpu_sys_main_thread": format_args!("{worker_system:.6}"),
+        "used_cpu_user_main_thread": format_args!("{worker_user:.6}"),
+    );
+}
+
+fn modules(_: &Node, _: &mut String) {}
+
+fn commandstats(node: &Node, text: &mut String) {
+    for row in RowNumber::all() {
+        let stats = node.stats.command(row);
+        let (calls, microseconds) = (stats.calls(), stats.nanoseconds.get() / 1000);
+        if calls > 0 || stats.rejected.get() > 0 || stats.failed.get() > 0 {
+            line(
+                text,
+                format_args!(
+                    "cmdstat_{}:calls={calls},usec={microseconds},usec_per_call={:.2},rejected_calls={},failed_calls={}",
+                    row.spec().name,
+                    microseconds as f64 / calls.max(1) as f64,
+                    stats.rejected.get(),
+                    stats.failed.get(),
+                ),
+            );
+        }
+    }
+}
+
+fn latencystats(node: &Node, text: &mut String) {
+    let config = node.config.snapshot();
+    for row in RowNumber::all().filter(|_| config.latency_tracking) {
+        let stats = node.stats.command(row);
+        if stats.histogram().is_empty() {
+            continue;
+        }
+        let percentiles = config.latency_tracking_info_percentiles.iter().filter_map(|percent| {
+            let took = stats.percentile(percent.parse().ok()?);
+            Some(format!("p{percent}={:.3}", took.nanoseconds() as f64 / 1000.0))
+        });
+        let percentiles = percentiles.collect::<Vec<_>>().join(",");
+        line(text, format_args!("latency_percentiles_usec_{}:{percentiles}", row.spec().name));
+    }
+}
+
+fn errorstats(node: &Node, text: &mut String) {
+    for (code, count) in node.stats.errors() {
+        line(text, format_args!("errorstat_{code}:count={count}"));
+    }
+}
+
+fn cluster(node: &Node, text: &mut String) {
+    fields!(text, "cluster_enabled": u8::from(node.is_sharded()));
+    if node.cluster.is_some() {
+        fields!(text, "databases": node.databases.count);
+    }
+    if node.replica_set().is_some() {
+        let clients = node.clients.all();
+        fields!(
+            text,
+            "replica_set": node.config.snapshot().replica_set,
+            "service_port_state": match node.service.course.borrow().way {
+                _ if node.config.snapshot().service_port == 0 => "off",
+                Way::Closed(_) => "closed",
+                _ if node.service.cannot_listen.load(Relaxed) => "failed",
+                Way::Waiting => "waiting",
+                Way::To(..) => "open",
+            },
+            "forwarded_clients": clients.iter().filter(|client| client.is_forwarded.load(Relaxed)).count(),
+        );
+    }
+}
+
+fn keyspace(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
+    let slots = node.store.slots();
+    for number in 0..node.databases.count {
+        let (keys, volatile) = slots.counts_of(DatabaseId(number as u8));
+        if keys > 0 {
+            let surveyed = if volatile > 0 { survey.databases.get(number as usize) } else { None };
+            let ttl_ms = surveyed.map_or(0, |database| database.average_ttl_ms());
+            text.push_str(&format!("db{number}:keys={keys},expires={volatile},avg_ttl={ttl_ms}"));
+            // Valkey and Redis have different names for the number of hashes with fields that expire. Both
+            // names come after the fields that older clients know.
+            match slots.with_volatile_fields(DatabaseId(number as u8)) {
+                0 => {}
+                hashes => text.push_str(&format!(",keys_with_volatile_items={hashes},subexpiry={hashes}")),
+            }
+            text.push_str("\r\n");
+        }
+    }
+}

@@ -1,0 +1,370 @@
+//! MIGRATE host port key|"" database timeout [COPY] [REPLACE] [AUTH password] [AUTH2 user password] [KEYS
+//! key…]: sends keys to another server, a redis-server or a holdfast, as any client would.
+//!
+//! 1. Reads the keys under the locks of their slots, and watches them as WATCH does.
+//! 2. Sends a RESTORE for each key to the other server, with no slot held.
+//! 3. Deletes each key that the other server has taken. A key that was changed since step 1 stays, and the
+//!    client is told. It is also told when a key was deleted since then: the other server has it again.
+//!
+//! If this node stops or its client disconnects in between, both servers may have a key, as after a network
+//! error in Redis.
+
+/// The connection to the other server.
+mod target;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use holdfast_cluster::gossip::view::Owner;
+use holdfast_cluster::slots::migration_queue::SlotRequest;
+use holdfast_commands::context::{CommandResult, DataContext, whole};
+use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_protocol::command_table::arguments::{OptionReader, integer};
+use holdfast_protocol::command_table::{CommandError, CommandId, keys};
+use holdfast_protocol::resp::{Arguments, Protocol};
+use holdfast_storage::log::{AppendError, ReplyPoint};
+use holdfast_storage::mutation::{DeleteReason, Mutation};
+use holdfast_storage::rdb;
+use holdfast_storage::slots::{Scratch, WatchFlag};
+
+use super::cluster::moves;
+use super::context::{Next, encoded};
+use crate::blocking::{self, Answer};
+use crate::client::key_events::Recorder;
+use crate::client::session::Session;
+use crate::cluster::migration_states::{Mark, Marked};
+use crate::node::Node;
+use crate::platform;
+use target::{Address, Target};
+
+/// The timeout when the client gives none above 0, as in Redis.
+const TIMEOUT_MS: u64 = 1000;
+/// Replies are read when this many keys were sent, or this many bytes.
+const SENT_KEYS: usize = 100;
+const SENT_BYTES: usize = 1 << 20;
+
+/// The most bytes of payloads that are being sent at a time. A single MIGRATE may have more while there is no
+/// other.
+const BYTES_MAX: usize = 512 << 20;
+
+/// The client's request, without its keys.
+struct MigrateRequest {
+    address: Address,
+    /// The database on the other server.
+    database: i64,
+    copies: bool,
+    replaces: bool,
+    /// The words after AUTH or AUTH2.
+    login: Vec<Box<[u8]>>,
+}
+
+impl MigrateRequest {
+    fn parse(arguments: Arguments<'_>) -> CommandResult<Self> {
+        let (mut copies, mut replaces, mut login) = (false, false, Vec::new());
+        let mut options = OptionReader::after(arguments, 6);
+        while options.next_word().is_some() {
+            if options.is("COPY") {
+                copies = true;
+            } else if options.is("REPLACE") {
+                replaces = true;
+            } else if options.is("AUTH") {
+                login = vec![options.value()?.into()];
+            } else if options.is("AUTH2") {
+                login = vec![options.value()?.into(), options.value()?.into()];
+            } else if options.is("KEYS") {
+                if !arguments[3].is_empty() {
+                    let text = "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string";
+                    return Err(CommandError::Text(text.into()));
+                }
+                break;
+            } else {
+                return Err(CommandError::Syntax);
+            }
+        }
+        let (timeout_ms, database) = (integer(arguments[5])?, integer(arguments[4])?);
+        let timeout_ms = u64::try_from(timeout_ms).ok().filter(|ms| *ms > 0).unwrap_or(TIMEOUT_MS);
+        let address = Address::new(arguments[1], arguments[2], timeout_ms);
+        Ok(Self { address, database, copies, replaces, login })
+    }
+}
+
+/// A key that is being sent.
+struct KeyToSend {
+    key: Box<[u8]>,
+    /// Empty once it was sent.
+    payload: Vec<u8>,
+    expires_at_ms: Option<u64>,
+    /// Set when the key is changed on this node.
+    has_changed: WatchFlag,
+    is_taken: bool,
+}
+
+/// All keys of one MIGRATE. Dropping this ends their watches.
+struct Migration {
+    node: Arc<Node>,
+    /// The client's id.
+    client: u64,
+    protocol: Protocol,
+    request: MigrateRequest,
+    /// The database of the keys on this node.
+    database: DatabaseId,
+    entries: Vec<KeyToSend>,
+    /// What the payloads show: the LSN, and how often the log had been truncated by then.
+    shown: ReplyPoint,
+    /// Bytes of all payloads when they were made.
+    bytes: usize,
+    /// [`Self::finish`] has deleted the keys that were taken.
+    is_finished: bool,
+}
+
+impl Drop for Migration {
+    fn drop(&mut self) {
+        if !self.is_finished && !self.request.copies {
+            // The client has disconnected. Keys that the other server has taken are deleted here, so that
+            // they do not exist twice.
+            let mut scratch = Scratch::default();
+            for entry in self.entries.iter().filter(|entry| entry.is_taken) {
+                if let Err(error) = self.delete(entry, &mut scratch) {
+                    tracing::warn!(%error, "a key that has moved to another server stays here, too");
+                }
+            }
+        }
+        self.node.migrating_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        let slots = self.node.store.slots();
+        self.entries.iter().for_each(|entry| slots.unwatch(self.database, &entry.key, &entry.has_changed));
+    }
+}
+
+/// MIGRATE. The answer comes when the other server has answered.
+///
+/// # Errors
+/// When the arguments are invalid. Errors while sending come with the later answer.
+pub fn command(
+    node: &Arc<Node>,
+    session: &Session,
+    context: &mut DataContext<'_, '_>,
+) -> CommandResult<Next> {
+    let DataContext { arguments, data, reply, .. } = context;
+    let request = MigrateRequest::parse(arguments)?;
+    if !request.copies
+        && let Some(moved) = move_marked_slot(node, session, arguments)?
+    {
+        return Ok(moved);
+    }
+    // Before any key is watched: nothing would end these watches.
+    keys::key_indexes(CommandId::Migrate, arguments)
+        .try_for_each(|index| whole(data.peek(arguments[index])).map(drop))?;
+    let mut entries = Vec::new();
+    for index in keys::key_indexes(CommandId::Migrate, arguments) {
+        let key = arguments[index];
+        let value = data.get(key);
+        let Some(payload) = value.and_then(|value| rdb::write(value, data.now_ms())) else {
+            continue;
+        };
+        let (expires_at_ms, has_changed) = (data.expiry_ms(key), WatchFlag::default());
+        data.watch(key, &has_changed);
+        entries.push(KeyToSend { key: key.into(), payload, expires_at_ms, has_changed, is_taken: false });
+    }
+    if entries.is_empty() {
+        reply.simple("NOKEY");
+        return Ok(Next::Reply);
+    }
+    let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
+    let others = node.migrating_bytes.fetch_add(bytes, Ordering::Relaxed);
+    if others > 0 && others + bytes > BYTES_MAX {
+        node.migrating_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        for entry in &entries {
+            data.unwatch(&entry.key, &entry.has_changed);
+        }
+        let text =
+            "ERR other clients are migrating keys, which take all the memory that MIGRATE may use: try again";
+        return Err(CommandError::Text(text.into()));
+    }
+    let mut migration = Migration {
+        node: node.clone(),
+        client: session.info.id,
+        protocol: session.protocol,
+        request,
+        database: data.database(),
+        entries,
+        shown: data.reply_point(),
+        bytes,
+        is_finished: false,
+    };
+    Ok(Next::AnswerLater(Box::pin(async move {
+        let sent = migration.send().await;
+        migration.finish(sent)
+    })))
+}
+
+/// If the key's slot is marked as migrating to the target node (CLUSTER SETSLOT … MIGRATING), the whole slot
+/// moves, so that it is never in two places. `redis-cli --cluster reshard` then finds no more keys in it,
+/// even if the move is only ordered. `None`: the slot has no such mark.
+fn move_marked_slot(
+    node: &Arc<Node>,
+    session: &Session,
+    arguments: Arguments<'_>,
+) -> CommandResult<Option<Next>> {
+    let Some(cluster) = &node.cluster else { return Ok(None) };
+    let Some(index) = keys::key_indexes(CommandId::Migrate, arguments).next() else { return Ok(None) };
+    let slot = SlotId::of_key(arguments[index]);
+    let Some(Marked { mark: Mark::Migrating(to), position }) = node.slot_marks.of(slot) else {
+        return Ok(None);
+    };
+    let view = cluster.view();
+    let is_target = view.node(to).is_some_and(|there| {
+        let address = &there.record.address;
+        let (host, port) = (arguments[1], arguments[2]);
+        let is_host = host == address.ip.as_bytes() || host == address.hostname.as_bytes();
+        is_host && port == address.port.to_string().as_bytes()
+    });
+    if !is_target {
+        return Ok(None);
+    }
+    let moved = moves::assign_or_move(node, cluster.clone(), SlotRequest { slot, to, position });
+    let node = node.clone();
+    Ok(Some(Next::ok_later(session.protocol, async move {
+        let done = moved.await;
+        if done.is_ok() {
+            node.slot_marks.take(slot);
+        }
+        done.map_err(|text| CommandError::Text(text.into()))
+    })))
+}
+
+impl Migration {
+    /// Sends the keys to the other server. Fails when that has not taken all of them.
+    async fn send(&mut self) -> CommandResult {
+        self.until_acknowledged().await?;
+        let mut target = Target::connect(&self.request.address).await?;
+        let login: Vec<&[u8]> = self.request.login.iter().map(|word| &**word).collect();
+        if !login.is_empty() {
+            target.call(&[&[&b"AUTH"[..]], &*login].concat()).await?;
+        }
+        if self.request.database != 0 {
+            target.call(&[b"SELECT", self.request.database.to_string().as_bytes()]).await?;
+        }
+        let (mut refused, mut next) = (Ok(()), 0);
+        while next < self.entries.len() {
+            let mut sent = Vec::new();
+            while next < self.entries.len() && sent.len() < SENT_KEYS && target.unsent_bytes() < SENT_BYTES {
+                if self.add_restore(next, &mut target) {
+                    sent.push(next);
+                }
+                next += 1;
+            }
+            target.send().await?;
+            for index in sent {
+                // Other keys are sent even if one is refused.
+                match target.reply().await {
+                    Ok(Ok(())) => self.entries[index].is_taken = true,
+                    Ok(error) => refused = refused.and(error),
+                    Err(lost) => return refused.and(Err(lost)),
+                }
+            }
+        }
+        refused
+    }
+
+    /// Waits until what was read is acknowledged. Another server may only see what this node's own clients
+    /// may see, not a change that a failover could take back.
+    async fn until_acknowledged(&self) -> CommandResult {
+        const CHECK_PERIOD_MS: u64 = 1;
+        let (log, ReplyPoint { lsn, era }) = (self.node.store.log(), self.shown);
+        // If this fails, the position does not move, and the wait below times out.
+        let _tried = log.submit(lsn);
+        let is_reached = async {
+            while log.positions().reached(self.node.ack_level()) < lsn && log.positions().era() == era {
+                platform::sleep_ms(CHECK_PERIOD_MS).await;
+            }
+        };
+        let in_time = platform::within_ms(self.request.address.timeout_ms, is_reached).await;
+        if in_time.is_none() || log.positions().era() != era {
+            let text =
+                "ERR the keys were changed just now, and that is not acknowledged yet; nothing was sent";
+            return Err(CommandError::Text(text.into()));
+        }
+        Ok(())
+    }
+
+    /// Adds the request for a key to what is sent next; `false`: the key has expired meanwhile.
+    fn add_restore(&mut self, index: usize, target: &mut Target) -> bool {
+        let entry = &mut self.entries[index];
+        let ttl_ms = match entry.expires_at_ms {
+            Some(at_ms) => match at_ms.checked_sub(platform::wall_clock_ms()) {
+                Some(ttl_ms) => ttl_ms.max(1),
+                None => return false,
+            },
+            None => 0,
+        };
+        // A cluster node accepts RESTORE-ASKING for a slot that it does not serve yet.
+        let name: &[u8] = if self.node.is_sharded() { b"RESTORE-ASKING" } else { b"RESTORE" };
+        let (payload, ttl_ms) = (std::mem::take(&mut entry.payload), ttl_ms.to_string());
+        let words = [name, &entry.key, ttl_ms.as_bytes(), &payload, b"REPLACE"];
+        target.add(&words[..if self.request.replaces { 5 } else { 4 }]);
+        true
+    }
+
+    /// Deletes the keys that were taken, and makes the client's answer.
+    fn finish(&mut self, sent: CommandResult) -> Answer {
+        self.is_finished = true;
+        let (mut lsn, mut result) = (Lsn::ZERO, sent);
+        if !self.request.copies {
+            let (mut scratch, mut kept) = (Scratch::default(), 0);
+            for entry in self.entries.iter().filter(|entry| entry.is_taken) {
+                match self.delete(entry, &mut scratch) {
+                    Ok(Some(deleted_lsn)) => lsn = lsn.max(deleted_lsn),
+                    Ok(None) => kept += 1,
+                    Err(error) => result = Err(CommandError::misconf(&error)),
+                }
+            }
+            if kept > 0 && result.is_ok() {
+                let text = format!(
+                    "ERR {kept} of the keys were changed or deleted here while they were sent, and the target has them as they were \
+                     before. Send those that still exist here again with REPLACE"
+                );
+                result = Err(CommandError::Text(text.into()));
+            }
+        }
+        let bytes = encoded(self.protocol, |reply| match result {
+            Ok(()) => reply.ok(),
+            Err(error) => reply.error(&error),
+        });
+        Answer { bytes, point: ReplyPoint { lsn, ..self.shown } }
+    }
+
+    /// Deletes a key that the other server has, and returns the LSN that the answer must wait for. `None`:
+    /// the other server does not have what is here, because a client has changed or deleted the key since it
+    /// was sent, or because this node may no longer change it. What is here stays.
+    fn delete(&self, entry: &KeyToSend, scratch: &mut Scratch) -> Result<Option<Lsn>, AppendError> {
+        let (node, now_ms) = (&self.node, platform::wall_clock_ms());
+        let events = Recorder::new(&node.config.snapshot());
+        let mut data = node.store.lock(&[SlotId::of_key(&entry.key)], now_ms, scratch);
+        data.select(self.database);
+        if let Some(events) = &events {
+            data.set_listener(events);
+        }
+        let era = data.era();
+        let slot = SlotId::of_key(&entry.key);
+        if node.cluster.as_ref().is_some_and(|cluster| !matches!(cluster.view().owner(slot), Owner::Me(_))) {
+            // The key has moved to another shard with its slot.
+            return Ok(None);
+        }
+        if !data.keyspace(&entry.key).contains(&entry.key, now_ms) {
+            // A key that has expired expires there, too. One that a client has deleted meanwhile exists there
+            // again.
+            let has_expired = entry.expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms);
+            let is_gone = has_expired || !entry.has_changed.load(Ordering::Acquire);
+            return Ok(is_gone.then(|| data.newest_lsn()));
+        }
+        if !data.may_change() || era != self.shown.era || entry.has_changed.load(Ordering::Acquire) {
+            return Ok(None);
+        }
+        node.tracking.begin_request(self.client);
+        data.mutate(&Mutation::Delete { key: (&*entry.key).into(), reason: DeleteReason::Command });
+        blocking::commit_and_serve(node, data, events.as_ref()).map(Some)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,126 @@
+//! The other server of a MIGRATE, to which this node is a client. Each step may take the whole timeout, as in
+//! Redis.
+
+use std::io;
+
+use holdfast_commands::context::CommandResult;
+use holdfast_protocol::command_table::CommandError;
+use holdfast_protocol::resp::as_client::write_request;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::platform::{self, TcpStream};
+
+/// The longest line of a reply. Redis sends no longer ones.
+const LINE_BYTES_MAX: usize = 64 << 10;
+/// Bytes that must be sent within one timeout.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// The address of the other server.
+pub struct Address {
+    host: String,
+    /// `None`: the client has given no valid port.
+    port: Option<u16>,
+    /// How long each step may take, ms.
+    pub timeout_ms: u64,
+}
+
+impl Address {
+    /// Reads the client's arguments.
+    pub fn new(host: &[u8], port: &[u8], timeout_ms: u64) -> Self {
+        let port = str::from_utf8(port).ok().and_then(|port| port.parse().ok());
+        Self { host: String::from_utf8_lossy(host).into_owned(), port, timeout_ms }
+    }
+}
+
+/// A connection to the other server.
+pub struct Target {
+    stream: TcpStream,
+    timeout_ms: u64,
+    unsent: Vec<u8>,
+    unread: Vec<u8>,
+}
+
+fn lost(what: &str) -> CommandError {
+    CommandError::Text(format!("IOERR error or timeout {what}").into())
+}
+
+impl Target {
+    /// Connects to the other server.
+    ///
+    /// # Errors
+    /// IOERR in Redis's words when that fails or takes too long. The other steps fail in the same way.
+    pub async fn connect(address: &Address) -> CommandResult<Self> {
+        let timeout_ms = address.timeout_ms;
+        let connected = match address.port {
+            Some(port) => platform::within_ms(timeout_ms, platform::connect(&address.host, port)).await,
+            None => None,
+        };
+        let stream = connected.and_then(Result::ok).ok_or_else(|| lost("connecting to the client"))?;
+        Ok(Self { stream, timeout_ms, unsent: Vec::new(), unread: Vec::new() })
+    }
+
+    /// Adds a request to what [`Self::send`] sends.
+    pub fn add(&mut self, words: &[&[u8]]) {
+        write_request(&mut self.unsent, words);
+    }
+
+    /// Bytes that were added since the last [`Self::send`].
+    pub fn unsent_bytes(&self) -> usize {
+        self.unsent.len()
+    }
+
+    /// Sends what was added.
+    ///
+    /// # Errors
+    /// IOERR when that fails or takes too long.
+    pub async fn send(&mut self) -> CommandResult {
+        let unsent = std::mem::take(&mut self.unsent);
+        for piece in unsent.chunks(PIECE_BYTES) {
+            let sent = platform::within_ms(self.timeout_ms, self.stream.write_all(piece)).await;
+            sent.and_then(Result::ok).ok_or_else(|| lost("writing to target instance"))?;
+        }
+        Ok(())
+    }
+
+    /// The next reply: what the server said to one request.
+    ///
+    /// # Errors
+    /// IOERR when no reply comes in time, or when the connection fails.
+    pub async fn reply(&mut self) -> CommandResult<CommandResult> {
+        let line = platform::within_ms(self.timeout_ms, self.line()).await;
+        let line = line.and_then(Result::ok).ok_or_else(|| lost("reading to target instance"))?;
+        Ok(match line.strip_prefix(b"-") {
+            Some(error) => {
+                let error = String::from_utf8_lossy(error);
+                Err(CommandError::Text(format!("ERR Target instance replied with error: {error}").into()))
+            }
+            None => Ok(()),
+        })
+    }
+
+    async fn line(&mut self) -> io::Result<Vec<u8>> {
+        loop {
+            if let Some(end) = self.unread.windows(2).position(|pair| pair == b"\r\n") {
+                let mut line: Vec<u8> = self.unread.drain(..end + 2).collect();
+                line.truncate(end);
+                return Ok(line);
+            }
+            if self.unread.len() > LINE_BYTES_MAX {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
+            if self.stream.read_buf(&mut self.unread).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+
+    /// Sends a request and waits for its reply.
+    ///
+    /// # Errors
+    /// IOERR when that fails or takes too long, or the server's own error.
+    pub async fn call(&mut self, words: &[&[u8]]) -> CommandResult {
+        self.add(words);
+        self.send().await?;
+        self.reply().await?
+    }
+}

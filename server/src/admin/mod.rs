@@ -1,0 +1,49 @@
+//! The commands, grouped by what they work on. Each command is a function that takes a context and writes a
+//! reply. The modules are in layer order, lowest first.
+
+/// What these commands work with.
+pub mod context;
+/// Commands about the connection itself.
+pub mod connection;
+/// Publish and subscribe.
+pub mod pubsub;
+/// CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR.
+pub mod tracking;
+/// The filters of CLIENT LIST and CLIENT KILL.
+pub mod client_filter;
+/// CLIENT, except the subcommands about tracking.
+pub mod client;
+/// ACL.
+pub mod acl;
+/// CONFIG.
+pub mod config;
+/// MEMORY, except USAGE, and the figures of INFO memory.
+pub mod memory;
+/// The fields of INFO replication.
+pub mod info_replication;
+/// HF.ARCHIVE.
+pub mod archive;
+/// INFO.
+pub mod info;
+/// TIME.
+pub mod time;
+/// SAVE BGSAVE BGREWRITEAOF LASTSAVE SHUTDOWN.
+pub mod checkpoints;
+/// ROLE, REPLICAOF, REPLCONF, PSYNC and SYNC.
+pub mod replication;
+/// FAILOVER.
+pub mod failover;
+/// WAIT and WAITAOF.
+pub mod wait;
+/// SLOWLOG and COMMANDLOG.
+pub mod command_log;
+/// HOTKEYS.
+pub mod hot_keys;
+/// DEBUG.
+pub mod debug;
+/// LATENCY.
+pub mod latency;
+/// CLUSTER.
+pub mod cluster;
+/// MIGRATE: sends keys to another server.
+pub mod migrate;

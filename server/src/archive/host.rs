@@ -1,0 +1,28 @@
+//! What the uploader needs of the node. The node holds the archive's state, so this folder cannot name it.
+
+use std::sync::Arc;
+
+use holdfast_replication::Handle;
+use holdfast_storage::store::Store;
+
+use super::state::ArchiveState;
+use crate::acl::Users;
+use crate::config::SharedConfig;
+
+/// The node whose log is archived.
+pub trait Host: Send + Sync {
+    /// Its data and log.
+    fn store(&self) -> &Arc<Store>;
+    /// Its configuration.
+    fn config(&self) -> &SharedConfig;
+    /// Its cluster or replica set; `None` for a lone node.
+    fn cluster(&self) -> Option<&Handle>;
+    /// The state that INFO and HF.ARCHIVE report.
+    fn archive(&self) -> &ArchiveState;
+    /// Its users.
+    fn users(&self) -> &Users;
+    /// The number of databases that clients may select.
+    fn database_count(&self) -> u16;
+    /// Whether it refuses writes because it is a replica.
+    fn is_replica(&self) -> bool;
+}

@@ -1,0 +1,28 @@
+//! Gives the archive this node's users and its configuration.
+
+use std::sync::Arc;
+
+use holdfast_archive::setup::Setup;
+
+use super::host::Host;
+use crate::acl::lines::text_of;
+use crate::config::Config;
+
+/// The setup of one archive or backup, with the version of the users and the configuration that it is made
+/// of.
+#[derive(Default)]
+pub struct ArchivedSetup(Option<(u64, Arc<Config>, Arc<Setup>)>);
+
+impl ArchivedSetup {
+    /// What the node has now. It is made anew only after a change.
+    pub fn current(&mut self, node: &dyn Host) -> Arc<Setup> {
+        let (users, config) = (node.users().table(), node.config().snapshot().clone());
+        self.0.take_if(|(version, of, _)| *version != users.version || !Arc::ptr_eq(of, &config));
+        let (.., setup) = self.0.get_or_insert_with(|| {
+            let (lines, databases) = (node.config().public_lines(), node.database_count());
+            let setup = Setup { users: text_of(&users.rules), config: lines, databases };
+            (users.version, config.clone(), Arc::new(setup))
+        });
+        setup.clone()
+    }
+}

@@ -1,0 +1,191 @@
+//! How far this node's archive is, and which log is kept for it. `upload.rs` does the work.
+
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use holdfast_archive::ArchiveError;
+use holdfast_archive::upload::{Progress, Uploader, Verdict};
+use holdfast_ids::Lsn;
+use holdfast_storage::platform::files;
+use holdfast_storage::store::Store;
+use parking_lot::Mutex;
+
+use crate::config::Config;
+use crate::platform;
+
+/// The archive counts as behind when it is this much later than `archive-delay`.
+const GRACE_MS: u64 = 5000;
+
+/// An object of a backup with its name, or why the backup has ended.
+pub type BackupObject = holdfast_archive::Result<(String, Vec<u8>)>;
+
+/// What the archive's thread has said last.
+#[derive(Clone, Default, Debug)]
+pub struct Report {
+    /// The archive that it is about.
+    pub url: String,
+    /// How far that is.
+    pub progress: Progress,
+    /// What the checks have found there.
+    pub verdict: Verdict,
+    /// The last repair that was begun; see [`ArchiveState::repairs`].
+    pub repair: u64,
+    /// The thread has taken a step with this archive.
+    pub has_begun: bool,
+    /// The node is a replica.
+    pub is_replica: bool,
+    /// Why the last step has failed; empty if it has not.
+    pub error: String,
+    /// It has failed for want of a key, or the last check has. Waiting for the storage does not help then.
+    pub lacks_key: bool,
+    /// Since when this node has had something to upload, wall clock, ms; `None`: it has nothing, or is no
+    /// master.
+    pub due_since_ms: Option<u64>,
+}
+
+/// The state of the archive, as INFO shows it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Health {
+    /// There is none.
+    Off,
+    /// The last look has found all that a restore needs, and it is within `archive-delay`.
+    Ok,
+    /// This node has not looked yet.
+    Starting,
+    /// The storage fails or is slow, but this node still has all that it lacks.
+    Behind,
+    /// The present moment lacks an object, until the master has mended that. Or a key is missing.
+    Damaged,
+    /// It has another log of this shard, too.
+    Forked,
+    /// This node does not see there what others upload, or cannot decrypt it.
+    Unshared,
+    /// The present moment cannot be restored, until the images of all slots are uploaded.
+    Gap,
+}
+
+impl Health {
+    /// Its name in INFO.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Ok => "ok",
+            Self::Starting => "starting",
+            Self::Damaged => "damaged",
+            Self::Forked => "forked",
+            Self::Unshared => "unshared",
+            Self::Behind => "behind",
+            Self::Gap => "gap",
+        }
+    }
+}
+
+impl Report {
+    /// Notes what the node is, before a step.
+    pub fn note_role(&mut self, leads: bool, is_replica: bool) {
+        let is_due = leads || self.progress.stretch.is_some();
+        self.due_since_ms = is_due.then(|| self.due_since_ms.unwrap_or_else(platform::wall_clock_ms));
+        self.is_replica = is_replica;
+    }
+
+    /// Notes how a step has gone. There is no uploader while the storage cannot be opened.
+    pub fn note_step(&mut self, uploader: Option<&Uploader>, error: Option<&ArchiveError>) {
+        self.progress = uploader.map(|uploader| uploader.progress).unwrap_or_default();
+        self.verdict = uploader.map(|uploader| uploader.verdict().clone()).unwrap_or_default();
+        let error = error.or(self.verdict.error.as_ref());
+        self.lacks_key = matches!(error, Some(ArchiveError::Key(_)));
+        self.error = error.map(ToString::to_string).unwrap_or_default();
+    }
+
+    /// For how long acknowledged writes may be missing in the archive, ms. Only a master knows it.
+    pub fn behind_ms(&self) -> u64 {
+        let since =
+            |due_ms: u64| if self.progress.complete_ms > 0 { self.progress.complete_ms } else { due_ms };
+        self.due_since_ms.map_or(0, |due_ms| platform::wall_clock_ms().saturating_sub(since(due_ms)))
+    }
+
+    /// The state in a word.
+    pub fn health(&self, store: &Store, config: &Config) -> Health {
+        let Progress { archived, stretch, restorable_from_ms, .. } = self.progress;
+        let is_released = archived.is_some_and(|archived| archived < store.log().first_lsn());
+        match () {
+            () if config.archive.is_empty() => Health::Off,
+            () if self.due_since_ms.is_some()
+                && (is_released || stretch.is_some() && restorable_from_ms.is_none()) =>
+            {
+                Health::Gap
+            }
+            () if self.lacks_key => Health::Damaged,
+            () if !self.error.is_empty() || self.behind_ms() > config.archive_delay * 1000 + GRACE_MS => {
+                Health::Behind
+            }
+            () if !self.has_begun || self.due_since_ms.is_some() && stretch.is_none() => Health::Starting,
+            () if !self.verdict.rivals.is_empty() => Health::Forked,
+            () if self.verdict.damage.is_some() || self.verdict.is_mending => Health::Damaged,
+            () if !self.verdict.absent.is_empty() && (self.is_replica || stretch.is_some()) => {
+                Health::Unshared
+            }
+            () if self.verdict.other_key.is_some() => Health::Unshared,
+            () => Health::Ok,
+        }
+    }
+
+    /// What is wrong in this state, in one line; empty if nothing is known.
+    pub fn trouble(&self, health: Health) -> String {
+        let Verdict { rivals, absent, other_key, damage, .. } = &self.verdict;
+        match health {
+            Health::Forked => {
+                let (own, others) = (self.progress.stretch.unwrap_or_default().number, rivals.iter());
+                let others: Vec<String> = others.map(u64::to_string).collect();
+                format!("this node writes the stretch {own}, and another log is in {}", others.join(" and "))
+            }
+            Health::Damaged if !self.lacks_key => {
+                damage.clone().unwrap_or_else(|| "another node has written to it".to_owned())
+            }
+            Health::Unshared if let Some(why) = other_key => {
+                format!("another shard has another archive-key-file: {why}")
+            }
+            Health::Unshared => {
+                let shards: Vec<String> =
+                    absent.iter().map(|shard| shard.to_string()[..8].to_owned()).collect();
+                format!("this node sees no uploads of the shard {}", shards.join(" and "))
+            }
+            _ => self.error.clone(),
+        }
+    }
+}
+
+/// What the archive's threads share with the node.
+#[derive(Default)]
+pub struct ArchiveState {
+    report: Mutex<Report>,
+    /// A backup is being made, and lacks the log from here on.
+    pub backup: Mutex<Option<Lsn>>,
+    /// The thread that uploads has been started.
+    pub has_thread: AtomicBool,
+    /// It is to upload all that is committed, at once.
+    pub is_asked: AtomicBool,
+    /// Number of repairs that were asked for.
+    pub repairs: AtomicU64,
+}
+
+impl ArchiveState {
+    /// What is known of the archive that is configured now.
+    pub fn report(&self, config: &Config) -> Report {
+        let report = self.report.lock();
+        if report.url == config.archive { report.clone() } else { Report::default() }
+    }
+
+    /// Replaces the report.
+    pub fn set_report(&self, report: Report) {
+        *self.report.lock() = report;
+    }
+
+    /// Tells the store which log the archive and a backup lack. As long as that is not known, all of it.
+    pub fn keep_log(&self, store: &Store, config: &Config) {
+        let archived = || self.report(config).progress.archived.unwrap_or_default();
+        let from = (!config.archive.is_empty()).then(archived).into_iter().chain(*self.backup.lock()).min();
+        // A disk that cannot say it has another problem, which the next write will report.
+        let disk_bytes = from.map_or(0, |_| files::disk_bytes(store.log().directory()).unwrap_or(u64::MAX));
+        store.set_needed_by_archive(from, config.archive_backlog.bytes(disk_bytes));
+    }
+}

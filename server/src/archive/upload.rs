@@ -1,0 +1,365 @@
+//! Uploads to the archive, and makes backups, each on a thread of its own. No client waits for these threads.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use holdfast_archive::check::Findings;
+use holdfast_archive::objects::{Listed, Objects};
+use holdfast_archive::platform::Location;
+use holdfast_archive::upload::{Role, Settings, Uploader};
+use holdfast_archive::{ArchiveError, Result};
+use holdfast_ids::{ClusterId, SLOT_COUNT, SlotId, SlotRange};
+use holdfast_storage::platform::threads::{self, JoinHandle};
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
+
+use super::host::Host;
+use super::setup::ArchivedSetup;
+use super::state::{BackupObject, Health, Report};
+use crate::config::Config;
+use crate::platform;
+
+/// How often a thread looks whether something is due.
+pub const PERIOD_MS: u64 = 50;
+/// The pause after an error.
+const RETRY_MS: u64 = 1000;
+/// How often the node looks for deleted values on its own disk.
+const ERASE_PERIOD_MS: u64 = 600_000;
+/// Requests to a folder have no price, so this many times as much is read again there as in a bucket.
+const FOLDER_READING: u64 = 16;
+/// A backup ends when its client has taken nothing for this long.
+const BACKUP_PATIENCE_MS: u64 = 120_000;
+
+/// What this node is, as far as an archive is concerned.
+pub fn role(node: &dyn Host) -> Role {
+    let (store, shard) = (node.store(), node.store().shard_id());
+    let leads = !node.is_replica() && store.slots().are_open_to_commands() && store.is_complete();
+    let Some(cluster) = node.cluster() else {
+        return Role {
+            cluster: ClusterId(shard.0),
+            leads,
+            slots: SlotRange::fold(SlotId::all()),
+            shards: [shard].into(),
+        };
+    };
+    let view = cluster.view();
+    let owners = view.shards.iter().filter(|shard| !shard.slots.is_empty());
+    let slots =
+        owners.clone().find(|owner| owner.id == shard).map(|own| own.slots.clone()).unwrap_or_default();
+    // An empty node that is being put into its cluster, or was removed from it, would leave a folder behind.
+    let is_in_use = match view.figures.slots_assigned {
+        0 => false,
+        _ if store.slots().key_count() > 0 => true,
+        _ if slots.is_empty() => store.changes_since_checkpoint() > 0 || store.manifest().image_bytes() > 0,
+        assigned => assigned == usize::from(SLOT_COUNT),
+    };
+    // A shard without slots has no lease, and its last records may be those of slots that have left.
+    let leads = leads
+        && is_in_use
+        && view.registry.cluster != ClusterId::default()
+        && (slots.is_empty() || cluster.has_lease());
+    Role { cluster: view.registry.cluster, leads, slots, shards: owners.map(|owner| owner.id).collect() }
+}
+
+/// How the archive is kept.
+pub fn settings(config: &Config) -> Settings {
+    Settings {
+        delay_ms: config.archive_delay * 1000,
+        index_bytes: config.checkpoint_log_size,
+        is_backup: false,
+        keep_ms: keep_ms(config),
+        reading: if let Ok(Location::Folder(_)) = Location::parse(&config.archive) {
+            FOLDER_READING
+        } else {
+            1
+        },
+    }
+}
+
+fn keep_ms(config: &Config) -> Option<u64> {
+    (!config.archive.is_empty() && config.archive_keep > 0).then_some(config.archive_keep * 86_400_000)
+}
+
+/// Begins to erase from the node's own disk what `archive-keep` does not allow there, if that is due. `last`
+/// is the thread that did it before, with its time and its setting.
+fn erase_if_due(node: &dyn Host, config: &Config, last: &mut Option<(JoinHandle<()>, u64, u64)>) {
+    let (Some(keep_ms), now_ms) = (keep_ms(config), platform::wall_clock_ms()) else { return };
+    let is_due = last.as_ref().is_none_or(|(thread, at_ms, with_ms)| {
+        thread.is_finished() && (now_ms.abs_diff(*at_ms) >= ERASE_PERIOD_MS || *with_ms != keep_ms)
+    });
+    if !is_due {
+        return;
+    }
+    let store = node.store().clone();
+    let erase = move || {
+        if let Err(error) = store.erase_deleted(keep_ms) {
+            tracing::warn!(%error, "values that were deleted long ago are still on this node's disk; this is tried again in ten minutes");
+        }
+    };
+    match threads::spawn("erase", erase) {
+        Ok(thread) => *last = Some((thread, now_ms, keep_ms)),
+        Err(error) => tracing::warn!(%error, "the thread that erases deleted values cannot be started"),
+    }
+}
+
+/// Once a second: starts the thread when an archive is configured, keeps and releases its log, and says when
+/// its state changes. A storage that hangs holds up none of this.
+pub async fn look_after(node: Arc<dyn Host>) {
+    let (mut said, mut was_on, mut erased) = ((Health::Ok, Health::Ok), false, None);
+    loop {
+        let config = node.config().snapshot().clone();
+        if !config.archive.is_empty() && !node.archive().has_thread.swap(true, Relaxed) {
+            let uploading = node.clone();
+            if let Err(error) = threads::spawn("archive", move || upload(&*uploading)) {
+                tracing::error!(%error, "the archive's thread cannot be started");
+                node.archive().has_thread.store(false, Relaxed);
+            }
+        }
+        node.archive().keep_log(node.store(), &config);
+        let is_on = node.store().kept_for_archive().0.is_some();
+        if std::mem::replace(&mut was_on, is_on) || is_on {
+            let store = node.store().clone();
+            if let Err(error) = platform::spawn_blocking(move || store.release_archived_log()).await {
+                tracing::error!(%error, "log that the archive has could not be released");
+            }
+        }
+        erase_if_due(&*node, &config, &mut erased);
+        let report = node.archive().report(&config);
+        let health = report.health(node.store(), &config);
+        let (behind_s, error) = (report.behind_ms() / 1000, report.trouble(health));
+        // The masters of a new cluster do not all begin in the same second.
+        let is_settled = std::mem::replace(&mut said.1, health) == health || health != Health::Unshared;
+        let health = if is_settled { health } else { said.0 };
+        match (std::mem::replace(&mut said.0, health), health) {
+            (before, Health::Forked) if before != health => {
+                tracing::error!(error, "the archive has forked: a restore asks which timeline is meant");
+            }
+            (before, Health::Unshared) if before != health => {
+                tracing::warn!(
+                    error,
+                    "the archive is not the same for all nodes, or a master has not begun to upload"
+                );
+            }
+            (before, Health::Behind) if !matches!(before, Health::Behind | Health::Gap) => {
+                tracing::warn!(
+                    behind_s,
+                    error,
+                    "the archive is behind; this node keeps the log for it, up to archive-backlog"
+                );
+            }
+            (Health::Behind, Health::Gap) if !error.is_empty() => {
+                tracing::error!(
+                    behind_s,
+                    error,
+                    "log that the archive lacks was released: these moments cannot be restored"
+                );
+            }
+            (before, Health::Ok) if !matches!(before, Health::Ok | Health::Off | Health::Starting) => {
+                tracing::info!(
+                    restorable_from_ms = report.progress.restorable_from_ms,
+                    "the archive has caught up"
+                );
+            }
+            _ => {}
+        }
+        platform::sleep_ms(1000).await;
+    }
+}
+
+fn rest(ms: u64) {
+    platform::block_thread_us(ms * 1000);
+}
+
+/// The archive's thread. It follows CONFIG SET.
+fn upload(node: &dyn Host) {
+    threads::lower_priority();
+    let (mut report, mut archive) = (Report::default(), None::<Archive>);
+    let mut key_file = String::new();
+    let mut repair = 0;
+    loop {
+        let config = node.config().snapshot().clone();
+        if report.url != config.archive || key_file != config.archive_key_file {
+            key_file.clone_from(&config.archive_key_file);
+            (report, archive) = (Report { url: config.archive.clone(), repair, ..Report::default() }, None);
+        }
+        if report.url.is_empty() {
+            rest(RETRY_MS);
+            continue;
+        }
+        report.note_role(role(node).leads, node.is_replica());
+        let asked = node.archive().repairs.load(Relaxed);
+        if let Some(archive) = archive.as_mut().filter(|_| asked > repair) {
+            archive.uploader.repair();
+            (repair, report.repair, report.verdict.is_repairing) = (asked, asked, true);
+        }
+        // Now, because the step may hang.
+        node.archive().set_report(report.clone());
+        report.has_begun = archive.is_some();
+        let stepped = match &mut archive {
+            Some(archive) => archive.step(node, &config),
+            None => Archive::open(&report.url, &key_file).map(|opened| archive.replace(opened).is_none()),
+        };
+        report.note_step(archive.as_ref().map(|archive| &archive.uploader), stepped.as_ref().err());
+        node.archive().set_report(report.clone());
+        match stepped {
+            Ok(true) => {}
+            Ok(false) => rest(PERIOD_MS),
+            Err(_) => rest(RETRY_MS),
+        }
+    }
+}
+
+/// An archive that is open.
+struct Archive {
+    uploader: Uploader,
+    setup: ArchivedSetup,
+    /// A check has a thread of its own: its listing may take longer than `archive-delay`.
+    checking: Option<JoinHandle<Result<Findings>>>,
+}
+
+impl Archive {
+    fn open(url: &str, key_file: &str) -> Result<Self> {
+        let objects = holdfast_archive::platform::open(url, true, key_file)?;
+        Ok(Self { uploader: Uploader::new(objects), setup: ArchivedSetup::default(), checking: None })
+    }
+
+    fn step(&mut self, node: &dyn Host, config: &Config) -> Result<bool> {
+        if node.archive().is_asked.swap(false, Relaxed) {
+            self.uploader.hurry();
+        }
+        if let Some(thread) = self.checking.take_if(|thread| thread.is_finished()) {
+            let panicked = |_| Err(ArchiveError::Node("the check of the archive has panicked".into()));
+            self.uploader.take(thread.join().unwrap_or_else(panicked));
+        }
+        self.uploader.setup = Some(self.setup.current(node));
+        let has_more = self.uploader.step(node.store(), &|| role(node), settings(config))?;
+        if let Some(check) = self.uploader.next_check(node.store(), settings(config)) {
+            match threads::spawn("archive-check", move || check.run()) {
+                Ok(thread) => self.checking = Some(thread),
+                Err(error) => {
+                    let why = format!("the check of the archive cannot be started: {error}");
+                    self.uploader.take(Err(ArchiveError::Node(why)));
+                }
+            }
+        }
+        Ok(has_more)
+    }
+}
+
+/// Before a master stops: gives the archive a moment to get the end of the log.
+pub async fn upload_the_rest(node: &dyn Host) {
+    const PATIENCE_MS: u64 = 2000;
+    let (config, asked_ms) = (node.config().snapshot().clone(), platform::wall_clock_ms());
+    node.archive().is_asked.store(true, Relaxed);
+    for _ in 0..PATIENCE_MS / PERIOD_MS {
+        let Report { progress, error, .. } = node.archive().report(&config);
+        if progress.stretch.is_none()
+            || progress.published_ms >= asked_ms
+            || !error.is_empty()
+            || !role(node).leads
+        {
+            return;
+        }
+        platform::sleep_ms(PERIOD_MS).await;
+    }
+}
+
+/// An empty storage that hands each object to the client that makes a backup.
+struct ToClient(mpsc::Sender<BackupObject>);
+
+impl ToClient {
+    fn send(&self, mut object: BackupObject) -> Result<()> {
+        for _ in 0..BACKUP_PATIENCE_MS {
+            object = match self.0.try_send(object) {
+                Ok(()) => return Ok(()),
+                Err(TrySendError::Full(object)) => object,
+                Err(TrySendError::Closed(_)) => break,
+            };
+            rest(1);
+        }
+        Err(ArchiveError::Storage("its client takes nothing".into()))
+    }
+}
+
+impl Objects for ToClient {
+    fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
+        self.send(Ok((name.to_owned(), bytes)))
+    }
+
+    fn get(&self, _: &str, _: Option<Range<u64>>) -> Result<Option<Bytes>> {
+        Ok(None)
+    }
+
+    fn list(&self, _: &str, _: &str) -> Result<Vec<Listed>> {
+        Ok(Vec::new())
+    }
+
+    fn folders(&self) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    fn delete(&self, _: &str) -> Result<()> {
+        Ok(())
+    }
+}
+
+/// Begins a backup: the images of all slots, their index, and the log until the receiver is dropped.
+///
+/// # Errors
+/// When another backup is being made, or no thread can be started.
+pub fn begin_backup(node: Arc<dyn Host>) -> Result<mpsc::Receiver<BackupObject>, String> {
+    match &mut *node.archive().backup.lock() {
+        Some(_) => return Err("Another backup is being made of this node".into()),
+        free => *free = Some(node.store().log().first_lsn()),
+    }
+    node.archive().keep_log(node.store(), &node.config().snapshot());
+    let ((sender, receiver), sending) = (mpsc::channel(1), node.clone());
+    let work = move || {
+        let client = Arc::new(ToClient(sender));
+        if let Err(error) = back_up(&*sending, &client) {
+            tracing::info!(%error, "a backup has ended early");
+            // A client that has left needs no answer.
+            client.send(Err(error)).ok();
+        }
+        *sending.archive().backup.lock() = None;
+    };
+    threads::spawn("backup", work).map(|_| receiver).map_err(|error| {
+        *node.archive().backup.lock() = None;
+        format!("No thread can be started: {error}")
+    })
+}
+
+fn back_up(node: &dyn Host, client: &Arc<ToClient>) -> Result<()> {
+    threads::lower_priority();
+    let (mut uploader, mut first) = (Uploader::new(client.clone()), None);
+    let (settings, mut taken_ms) = (
+        Settings { delay_ms: 1000, index_bytes: u64::MAX, is_backup: true, keep_ms: None, reading: 0 },
+        platform::monotonic_ms(),
+    );
+    let mut setup = ArchivedSetup::default();
+    while !client.0.is_closed() {
+        uploader.setup = Some(setup.current(node));
+        let uploaded = uploader.progress.uploaded_objects;
+        let has_more = uploader.step(node.store(), &|| role(node), settings)?;
+        let (stretch, archived) = (uploader.progress.stretch, uploader.progress.archived);
+        if stretch.is_none() || *first.get_or_insert(stretch) != stretch {
+            return Err(ArchiveError::Node(
+                "this node is no master with slots now, or has released log that the backup lacks".into(),
+            ));
+        }
+        *node.archive().backup.lock() = archived;
+        if uploader.progress.uploaded_objects > uploaded {
+            taken_ms = platform::monotonic_ms();
+        } else if platform::monotonic_ms() - taken_ms > BACKUP_PATIENCE_MS {
+            // A quiet shard notices in this way that its client hangs.
+            client.put("", Vec::new())?;
+            taken_ms = platform::monotonic_ms();
+        }
+        if !has_more {
+            rest(PERIOD_MS);
+        }
+    }
+    Ok(())
+}

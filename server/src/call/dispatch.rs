@@ -1,0 +1,116 @@
+//! How each command is run, and by which function.
+
+use holdfast_commands::blocking::BlockingCommand;
+use holdfast_commands::context::DataHandler;
+use holdfast_commands::{
+    bits, command, echo, geo, hashes, hyperloglog, keys, lists, locks, module, sets, sort, sorted_sets,
+    streams, strings,
+};
+use holdfast_lua::scripts::ScriptCommand;
+use holdfast_protocol::command_table::{CommandId, Flag};
+use holdfast_protocol::resp::Arguments;
+
+use crate::admin::context::NodeHandler;
+use crate::admin::{
+    acl, archive, checkpoints, client, cluster, command_log, config, connection, debug, failover, hot_keys,
+    info, latency, memory, pubsub, replication, time, wait,
+};
+use Handler::{
+    AllSlots, Blocking, Data, Durable, Fenced, Fill, KeyOrNode, Migrate, Node, NodeSlotBySlot, Patterns,
+    Plain, Script, SlotBySlot, Transaction,
+};
+
+/// Whether the command reaches other nodes although it is not flagged as a write. PFCOUNT does, because it
+/// stores the count with the value.
+pub fn is_unflagged_write(id: CommandId) -> bool {
+    id.spec().has(Flag::MayReplicate)
+}
+
+/// How a command is run.
+#[derive(Clone, Copy)]
+pub enum Handler {
+    /// Runs under the locks of the slots of its keys.
+    Data(DataHandler),
+    /// As `Data`. The answer waits until the change is durable, whatever `appendfsync` says.
+    Durable(DataHandler),
+    /// As `Data`. The command may name more keys by patterns (SORT … GET), and locks their slots as it goes.
+    Patterns(DataHandler),
+    /// A container. Subcommands with a key run the first as `Data`, the others the second as `Node`.
+    KeyOrNode(DataHandler, NodeHandler),
+    /// HF.FENCED: runs the command in its arguments under the locks of the slots of its keys, if the given
+    /// token holds the lock.
+    Fenced,
+    /// As `Data`. When there is nothing to take, the client is blocked.
+    Blocking(&'static BlockingCommand),
+    /// Runs under the locks of all slots.
+    AllSlots(DataHandler),
+    /// Runs without a lock, and may visit slots one at a time. In a transaction it runs under the locks of
+    /// all slots.
+    SlotBySlot(DataHandler),
+    /// As `SlotBySlot`, with access to the node and the client.
+    NodeSlotBySlot(NodeHandler),
+    /// Uses no slot.
+    Plain(DataHandler),
+    /// As `Plain`, with access to the node and the client.
+    Node(NodeHandler),
+    /// Run by `scripting`: under the locks of the slots of its keys, and of more slots as it goes.
+    Script(ScriptCommand),
+    /// Run by `migrate/mod.rs`: reads its keys under the locks of their slots, and deletes them when another
+    /// server has answered.
+    Migrate,
+    /// Run by `request/import.rs`, which locks the slots itself.
+    Fill,
+    /// Run by `request` itself: the commands of transactions.
+    Transaction,
+}
+
+impl Handler {
+    /// Whether the command works on the keys that it declares, under the locks of their slots.
+    pub fn uses_declared_keys(self) -> bool {
+        matches!(
+            self,
+            Self::Data(_)
+                | Self::Durable(_)
+                | Self::Patterns(_)
+                | Self::KeyOrNode(..)
+                | Self::Fenced
+                | Self::Blocking(_)
+                | Self::Migrate
+        )
+    }
+
+    /// Whether the command may lock more slots than those of its keys. While it runs, no other command may
+    /// hold one slot and wait for another.
+    pub fn may_lock_more_slots(self, arguments: Arguments<'_>) -> bool {
+        match self {
+            Self::Script(command) => command.runs(),
+            Self::Patterns(_) => sort::may_read_other_keys(arguments),
+            _ => false,
+        }
+    }
+
+    /// Whether the command runs a script that may write.
+    pub fn runs_writing_script(self) -> bool {
+        matches!(self, Self::Script(command) if command.may_write())
+    }
+
+    /// Whether a transaction with this command locks all slots.
+    pub fn locks_all_in_transaction(self) -> bool {
+        matches!(self, Self::AllSlots(_) | Self::SlotBySlot(_) | Self::NodeSlotBySlot(_))
+    }
+}
+
+macro_rules! as_written {
+    ($handler:expr) => {
+        $handler
+    };
+}
+
+/// The handlers, in the order of [`CommandId`]. Each is its command's `function` in the command table.
+static HANDLERS: [Handler; CommandId::COUNT] = holdfast_protocol::handlers!(as_written);
+
+/// The handler of a command.
+#[inline]
+pub fn handler(id: CommandId) -> &'static Handler {
+    &HANDLERS[id as usize]
+}

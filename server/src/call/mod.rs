@@ -1,0 +1,358 @@
+//! One command with its arguments, and how it runs under the locks of its slots: alone, as a part of a
+//! transaction, or called by a script. It stands below `request`, because scripts stand between the two.
+
+/// Finds the handler of a command.
+pub mod dispatch;
+/// Limits what the commands of one transaction or script add together.
+pub mod group_limit;
+
+use std::sync::Arc;
+
+use holdfast_commands::context::{CommandResult, DataContext};
+use holdfast_commands::locks;
+use holdfast_ids::DatabaseId;
+use holdfast_lua::function_libraries::ScriptFlags;
+use holdfast_protocol::command_table::arguments::integer;
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::command_table::keys::{KeyIndexes, key_indexes_with_spec};
+use holdfast_protocol::command_table::{CommandId, CommandSpec, Flag, RowNumber, resolve};
+use holdfast_protocol::resp::{Arguments, ReplyWriter};
+use holdfast_storage::mutation::{DeleteReason, Mutation};
+use holdfast_storage::slots::{LockedSlots, Refusal};
+
+use crate::acl::Subject;
+use crate::admin::context::{Next, NodeContext, log_outcome};
+use crate::client::audit::AuditedCommand;
+use crate::client::session::Session;
+use crate::config::{Config, MaxmemoryPolicy};
+use crate::node::Node;
+use dispatch::{Handler, handler};
+
+/// A command as a client or a script has called it.
+#[derive(Clone, Copy)]
+pub struct Call<'c> {
+    /// The command.
+    pub id: CommandId,
+    /// Its row in the command table; for a container, that of the subcommand.
+    pub spec: &'static CommandSpec,
+    /// How it is run.
+    pub handler: &'static Handler,
+    /// Its name and arguments.
+    pub words: Arguments<'c>,
+}
+
+/// Where a command runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Within {
+    /// It is a request of its own.
+    Request,
+    /// Among the commands of a transaction or a script. It cannot wait there.
+    Group,
+}
+
+impl<'c> Call<'c> {
+    /// The call of a command that was resolved to this row.
+    #[inline]
+    pub fn new(id: CommandId, spec: &'static CommandSpec, words: Arguments<'c>) -> Self {
+        Self { id, spec, handler: handler(id), words }
+    }
+
+    /// The number of its row, for statistics.
+    pub fn row(&self) -> RowNumber {
+        RowNumber::of(self.id, self.spec)
+    }
+
+    /// What a user's rights are checked for, if it runs in this database.
+    #[inline]
+    pub fn subject(&self, database: DatabaseId) -> Subject<'c> {
+        Subject { id: self.id, spec: self.spec, words: self.words, database }
+    }
+
+    /// The positions of its keys among its words.
+    pub fn key_indexes(&self) -> KeyIndexes<'c> {
+        key_indexes_with_spec(self.spec, self.words)
+    }
+
+    /// Its keys.
+    pub fn keys(&self) -> impl Iterator<Item = &'c [u8]> + use<'c> {
+        let words = self.words;
+        self.key_indexes().map(move |index| words[index])
+    }
+
+    /// Bytes of its words.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.words.iter().map(|word| word.len()).sum()
+    }
+
+    /// Whether it is a write, or runs a script that may write.
+    #[inline]
+    pub fn may_write(&self) -> bool {
+        self.spec.has(Flag::Write) || self.handler.runs_writing_script()
+    }
+
+    /// Runs the command while its slots are locked: deletes those of its keys that have expired, calls its
+    /// handler, and notes what clients with a cache must know. `elsewhere` runs what this layer cannot:
+    /// scripts, MIGRATE, HF.FILL, and commands whose handler has come to a partitioned sorted set.
+    ///
+    /// # Errors
+    /// The command's error. Nothing was changed then, except by a script.
+    #[inline(always)]
+    pub fn run(
+        &self,
+        node: &Arc<Node>,
+        session: &mut Session,
+        context: &mut DataContext<'c, '_>,
+        within: Within,
+        elsewhere: impl FnOnce(&mut Session, &mut DataContext<'c, '_>) -> CommandResult<Next>,
+    ) -> CommandResult<Next> {
+        context.arguments = self.words;
+        let mut audited = None;
+        match self.handler.uses_declared_keys() {
+            true => self.expire_keys(node, context.data),
+            false => audited = AuditedCommand::of(self.spec, self.words, &session.info),
+        }
+        let here = match self.handler {
+            // Nearly all requests.
+            Handler::Data(run) => {
+                context.data.begin(self.words);
+                Some(run(context).map(|()| Next::Reply))
+            }
+            Handler::Script(_) | Handler::Migrate | Handler::Fill => None,
+            handler => Some(call_any_handler(node, session, handler, context, within)),
+        };
+        let result = match here {
+            None | Some(Err(CommandError::Partitioned)) => elsewhere(session, context),
+            Some(result) => result,
+        };
+        if session.tracking_mode.is_some() && self.spec.has(Flag::Readonly) {
+            self.note_read(node, session);
+        }
+        if matches!(self.id, CommandId::Flushall | CommandId::Flushdb) {
+            node.tracking.on_flush();
+        }
+        let result = match context.data.take_refusal() {
+            None => result,
+            Some(why) => Err(refused_change(context, why)),
+        };
+        match audited {
+            None => result,
+            Some(command) => log_outcome(command, result),
+        }
+    }
+
+    /// Completes the reply of a command within a transaction or a script, where nothing waits: a blocking
+    /// command that has found nothing answers at once.
+    ///
+    /// # Errors
+    /// [`CommandError::NotInTransaction`] when its reply would come later.
+    pub fn reply_at_once(&self, next: &Next, reply: &mut ReplyWriter<'_>) -> CommandResult {
+        match (next, self.handler) {
+            (Next::Blocked, Handler::Blocking(command)) => command.write_null(reply),
+            (Next::Reply | Next::Close | Next::Blocked, _) => {}
+            (Next::ReplyLater(_) | Next::ReplyAfterWait(_) | Next::AnswerLater(_), _) => {
+                return Err(CommandError::NotInTransaction);
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes those of its keys that have expired, so that the command does not find them, and the log has
+    /// their deletion.
+    #[inline]
+    pub fn expire_keys(&self, node: &Node, data: &mut LockedSlots<'_>) {
+        if data.has_volatile_keys() {
+            delete_expired(node, data, self);
+        }
+    }
+
+    /// Has the client notified when one of the keys changes. Of a script's keys only those count that its
+    /// commands read.
+    #[inline(never)]
+    fn note_read(&self, node: &Node, session: &Session) {
+        // The cursor of CLUSTERSCAN is routed like a key, but it is none. A script's own calls name
+        // the keys that it reads.
+        let reads_its_keys = self.id != CommandId::Clusterscan && !matches!(self.handler, Handler::Script(_));
+        if session.may_cache_reads() && reads_its_keys {
+            node.tracking.note_read(session.info.id, self.keys());
+        }
+    }
+}
+
+#[inline(never)]
+fn call_any_handler(
+    node: &Arc<Node>,
+    session: &mut Session,
+    handler: &Handler,
+    context: &mut DataContext<'_, '_>,
+    within: Within,
+) -> CommandResult<Next> {
+    context.data.begin(context.arguments);
+    match handler {
+        Handler::Data(run)
+        | Handler::Durable(run)
+        | Handler::Patterns(run)
+        | Handler::AllSlots(run)
+        | Handler::SlotBySlot(run)
+        | Handler::Plain(run) => run(context).map(|()| Next::Reply),
+        Handler::KeyOrNode(with_key, without) => match resolve(context.arguments)?.1.key_specs.is_empty() {
+            true => call_any_handler(node, session, &Handler::Node(*without), context, within),
+            false => with_key(context).map(|()| Next::Reply),
+        },
+        Handler::Fenced => fenced(node, context).map(|()| Next::Reply),
+        Handler::Node(run) | Handler::NodeSlotBySlot(run) => {
+            run(&mut NodeContext { call: context, node, session, in_transaction: within == Within::Group })
+        }
+        Handler::Blocking(command) => {
+            let DataContext { arguments, data, reply, .. } = context;
+            // Invalid arguments are refused whether or not there is something to take.
+            let taken = (command.timeout_ms)(arguments)
+                .and_then(|timeout_ms| Ok((timeout_ms, (command.take)(data, reply, arguments, None)?)));
+            taken.map(|taken| match taken {
+                (Some(_), false) => Next::Blocked,
+                (None, false) => {
+                    command.write_null(reply);
+                    Next::Reply
+                }
+                (_, true) => Next::Reply,
+            })
+        }
+        Handler::Script(_) | Handler::Migrate | Handler::Fill => unreachable!("`Call::run` passes these on"),
+        // Of these only UNWATCH can be queued. The keys are unwatched when the transaction ends.
+        Handler::Transaction => {
+            context.reply.simple("OK");
+            Ok(Next::Reply)
+        }
+    }
+}
+
+/// The error for a command whose change was refused.
+#[cold]
+fn refused_change(context: &DataContext<'_, '_>, why: Refusal) -> CommandError {
+    if why == Refusal::Closed {
+        // It is not flagged as a write. Otherwise it would have been refused before.
+        let command = context.arguments[0].escape_ascii();
+        tracing::error!(%command, "a reading command tried to change a replica; it was refused");
+    }
+    CommandError::refused(why)
+}
+
+/// HF.FENCED name token command …: runs the command if the token holds the lock `name`.
+fn fenced(node: &Arc<Node>, context: &mut DataContext<'_, '_>) -> CommandResult {
+    let arguments = context.arguments;
+    let token = integer(arguments[2])?;
+    let command = &arguments[3..];
+    let (id, spec) = resolve(command)?;
+    let (Handler::Data(run), false) = (handler(id), spec.has(Flag::NoMulti)) else {
+        let text = format!(
+            "ERR HF.FENCED cannot run '{}': it only runs commands that work on their keys and do not wait",
+            spec.name
+        );
+        return Err(CommandError::Text(text.into()));
+    };
+    if !locks::is_held(context.data, arguments[1], token)? {
+        return Err(CommandError::Text("FENCED The token does not hold the lock".into()));
+    }
+    check_writable_with_slots(node, context.data, spec, &node.config.snapshot())?;
+    context.data.begin(command);
+    context.arguments = command;
+    run(context)
+}
+
+#[inline(never)]
+fn delete_expired(node: &Node, data: &mut LockedSlots<'_>, call: &Call<'_>) {
+    let spec = call.spec;
+    // A write was admitted, so it deletes them in any case, even if the disk has become full since. Otherwise
+    // it would treat an expired key as missing, and log a change that does not fit the stored value. A read
+    // does not write to the log while writes are held back.
+    let is_held_back = spec.has(Flag::Readonly) && node.pause.is_on();
+    let may_delete = spec.has(Flag::Write) || node.may_expire() && !is_held_back;
+    if !may_delete || !data.may_change() {
+        return;
+    }
+    let now_ms = data.now_ms();
+    for key in call.keys() {
+        let keyspace = data.keyspace(key);
+        if keyspace.volatile_len() > 0 && keyspace.is_expired(key, now_ms) {
+            data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Expired });
+            node.stats.expired_keys.add(1);
+        }
+    }
+}
+
+/// Checks whether the command may run now, if it is a write.
+///
+/// # Errors
+/// As [`Node::may_write`], and OOM.
+#[inline]
+pub fn check_writable(node: &Node, spec: &CommandSpec, config: &Config) -> CommandResult {
+    if spec.has(Flag::Write) {
+        node.may_write(config)?;
+        // The memory comes first, because without `maxmemory` that is all to ask.
+        if node.is_over_memory(config)
+            && spec.has(Flag::DenyOom)
+            && config.maxmemory_policy == MaxmemoryPolicy::Noeviction
+        {
+            return Err(CommandError::Oom);
+        }
+    }
+    Ok(())
+}
+
+/// Whether a command in a cluster got its slots while this node was the master. If the node has become a
+/// replica since, it closes the slots only when the command has ended.
+fn began_as_master(node: &Node, data: &LockedSlots<'_>) -> bool {
+    node.cluster.is_some() && data.may_change()
+}
+
+/// As [`check_writable`], for a command that has its slots.
+///
+/// # Errors
+/// The same, but not READONLY if the command began on a master: clients of a cluster do not expect that.
+pub fn check_writable_with_slots(
+    node: &Node,
+    data: &LockedSlots<'_>,
+    spec: &CommandSpec,
+    config: &Config,
+) -> CommandResult {
+    match check_writable(node, spec, config) {
+        Err(CommandError::ReadOnly) if began_as_master(node, data) => Ok(()),
+        checked => checked,
+    }
+}
+
+/// Checks whether a script with these flags may run now on `data`.
+///
+/// # Errors
+/// Why not, in Redis's words.
+pub fn check_script(
+    flags: ScriptFlags,
+    node: &Node,
+    data: &LockedSlots<'_>,
+    config: &Config,
+    read_only: bool,
+    is_out_of_memory: bool,
+) -> CommandResult {
+    let refused = |why: &'static str| Err(CommandError::Text(why.into()));
+    if flags.no_cluster && node.is_sharded() {
+        return refused("ERR Can not run script on cluster, 'no-cluster' flag is set.");
+    }
+    if flags.no_writes {
+        return Ok(());
+    }
+    let is_master = !node.is_replica() || began_as_master(node, data);
+    if !is_master {
+        return Err(CommandError::ReadOnly);
+    }
+    if read_only {
+        return refused("ERR Can not execute a script with write flag using *_ro command.");
+    }
+    match node.may_write(config) {
+        Err(CommandError::ReadOnly) if is_master => {}
+        checked => checked?,
+    }
+    if is_out_of_memory && !flags.allow_oom {
+        return Err(CommandError::Oom);
+    }
+    Ok(())
+}

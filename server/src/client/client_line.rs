@@ -1,0 +1,61 @@
+//! A client as a line of CLIENT LIST, CLIENT INFO and ACL LOG.
+
+use std::fmt::Write as _;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::clients::ClientInfo;
+use super::pubsub::SubscriptionKind;
+
+/// The client whose request is running. Its statistics do not include that request yet.
+pub struct CallingClient {
+    /// Its id.
+    pub id: u64,
+    /// The name of the request's command.
+    pub command: &'static str,
+    /// The request's length.
+    pub request_bytes: usize,
+}
+
+/// Formats one client as a line of CLIENT LIST. The fields are in Redis's order; the newer `watch` and
+/// `capa` come last.
+pub fn describe(client: &ClientInfo, now_ms: u64, caller: &CallingClient) -> String {
+    let (mut command, mut request_bytes) = (client.last_command(), client.query_buffer_bytes.load(Relaxed));
+    if client.id == caller.id {
+        (command, request_bytes) = (caller.command, caller.request_bytes);
+    }
+    let mut line = String::new();
+    let seconds_since = |then_ms: u64| now_ms.saturating_sub(then_ms) / 1000;
+    let queued = client.queued.load(Relaxed);
+    let flags = client.flags();
+    let (library, version) = client.library.lock().clone();
+    let output = client.output_buffer_bytes.load(Relaxed);
+    write!(
+        line,
+        "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} multi={} qbuf={} \
+         qbuf-free=0 argv-mem=0 multi-mem={} rbs=0 rbp=0 obl=0 oll=0 omem={output} tot-mem={} events=r cmd={} user={} \
+         redir=-1 resp={} lib-name={} lib-ver={} watch={} capa={}",
+        client.id,
+        client.address,
+        client.local_address,
+        String::from_utf8_lossy(&client.name.lock()),
+        seconds_since(client.connected_at_ms),
+        seconds_since(client.last_command_at_ms.load(Relaxed)),
+        client.database.load(Relaxed),
+        client.subscription_counts[SubscriptionKind::Channel as usize].load(Relaxed),
+        client.subscription_counts[SubscriptionKind::Pattern as usize].load(Relaxed),
+        client.subscription_counts[SubscriptionKind::ShardChannel as usize].load(Relaxed),
+        queued as i64 - 1,
+        request_bytes,
+        client.queued_bytes.load(Relaxed),
+        client.memory_bytes(),
+        command,
+        client.user.lock(),
+        if client.resp3.load(Relaxed) { 3 } else { 2 },
+        String::from_utf8_lossy(&library),
+        String::from_utf8_lossy(&version),
+        client.watched.load(Relaxed),
+        client.capabilities(),
+    )
+    .expect("writing to a String cannot fail");
+    line
+}

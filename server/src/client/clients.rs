@@ -1,0 +1,569 @@
+//! The connected clients of all workers, as CLIENT LIST, CLIENT KILL and INFO see them.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, Waker};
+
+use holdfast_ids::Epoch;
+use holdfast_protocol::command_table::RowNumber;
+use parking_lot::Mutex;
+
+use super::mailbox::Mailbox;
+use crate::platform::{self, SocketObserver};
+use crate::stats::counters::Counter;
+
+/// The wait of a blocked client, as CLIENT UNBLOCK ends it.
+pub trait Unblock: Send + Sync + std::fmt::Debug {
+    /// Ends it as its timeout would; `false`: the client no longer waits, or is being served.
+    fn time_out(&self) -> bool;
+
+    /// Ends it with this reply; `false` as above.
+    fn end_with(&self, bytes: Vec<u8>) -> bool;
+
+    /// Ends it without a reply, unless the client is being served. Its request has not run then.
+    fn withdraw(&self);
+}
+
+/// The part of a client's state that other tasks may see. Most of it is written by the client's own task.
+#[derive(Debug)]
+pub struct ClientInfo {
+    /// Never reused. A client of `service-port` keeps it on every member.
+    pub id: u64,
+    /// The client's address.
+    pub address: SocketAddr,
+    /// The address it connected to.
+    pub local_address: SocketAddr,
+    /// When it connected, wall clock, ms.
+    pub connected_at_ms: u64,
+    /// When it last sent a command or a part of one, or took a part of a long reply, wall clock, ms.
+    pub last_command_at_ms: AtomicU64,
+    /// The name from CLIENT SETNAME; empty for none.
+    pub name: Mutex<Vec<u8>>,
+    /// Whether it has finished its TLS handshake, and has logged in or need not.
+    pub is_logged_in: AtomicBool,
+    /// The name of its user.
+    pub user: Mutex<Arc<str>>,
+    /// Name and version of the client's library (CLIENT SETINFO LIB-NAME and LIB-VER).
+    pub library: Mutex<(Vec<u8>, Vec<u8>)>,
+    /// The last command, as its row's number plus 1; 0 for none.
+    last_command: AtomicUsize,
+    /// The selected database (SELECT).
+    pub database: AtomicU8,
+    /// Whether it speaks RESP3.
+    pub resp3: AtomicBool,
+    /// Commands queued since MULTI, plus 1; 0 without MULTI.
+    pub queued: AtomicUsize,
+    /// Memory of the queued commands, bytes.
+    pub queued_bytes: AtomicUsize,
+    /// How many keys it watches (WATCH).
+    pub watched: AtomicUsize,
+    /// Bytes read and not yet parsed.
+    pub query_buffer_bytes: AtomicUsize,
+    /// Reply bytes not yet sent.
+    pub output_buffer_bytes: AtomicUsize,
+    /// Messages that it has published and that nobody may get yet.
+    pub unheard_messages: AtomicUsize,
+    /// Memory of the names of channels and patterns that it is subscribed to, bytes.
+    pub subscriptions_bytes: AtomicUsize,
+    /// Memory of the prefixes that it tracks, bytes.
+    pub prefixes_bytes: AtomicUsize,
+    /// The memory that was last added for this client to that of all clients, bytes.
+    counted_bytes: AtomicUsize,
+    /// Since when its unread output has been above the soft limit, wall clock, ms; 0 while it is not.
+    pub over_soft_limit_since_ms: AtomicU64,
+    /// Whether a command of the client waits: for replicas, for something to take, for the end of a pause.
+    pub is_waiting: AtomicBool,
+    /// The client's wait for replicas (WAIT), if there is one.
+    pub replica_wait: ReplicaWait,
+    /// Its wait for something to take, while it is blocked (BLPOP …).
+    pub blocked: Mutex<Option<Arc<dyn Unblock>>>,
+    /// How many channels and patterns it is subscribed to, by
+    /// [`SubscriptionKind`](crate::client::pubsub::SubscriptionKind).
+    pub subscription_counts: [AtomicUsize; 3],
+    /// Whether it runs MONITOR.
+    pub is_monitor: AtomicBool,
+    /// Messages from other clients, not yet in its output.
+    pub mail: Mailbox,
+    /// It is not disconnected when the clients take too much memory (CLIENT NO-EVICT).
+    pub no_evict: AtomicBool,
+    /// Its reads leave access times alone (CLIENT NO-TOUCH).
+    pub no_touch: AtomicBool,
+    /// It accepts reads from a replica (READONLY).
+    pub readonly: AtomicBool,
+    /// It keeps a cache (CLIENT TRACKING).
+    pub is_tracking: AtomicBool,
+    /// It is notified by prefixes (CLIENT TRACKING … BCAST).
+    pub is_broadcast: AtomicBool,
+    /// It has said CLIENT CAPA redirect. CLIENT LIST shows that; no node answers with REDIRECT.
+    pub follows_redirects: AtomicBool,
+    /// The connection is to be closed.
+    pub killed: AtomicBool,
+    /// It is closed because of `client-output-buffer-limit`.
+    pub is_over_output_limit: AtomicBool,
+    /// It has connected to `service-port`, of this member or of another one.
+    pub is_of_service_port: bool,
+    /// For such a client: which master has its session.
+    pub stay: Stay,
+    /// Another member has its session, and this one forwards its bytes.
+    pub is_forwarded: AtomicBool,
+    /// The member that forwards it has said that it has closed its side.
+    pub has_hung_up: AtomicBool,
+    /// The member that it is connected to stops. A blocking command, also one in which it is blocked,
+    /// takes nothing any more: it waits until the connection is closed.
+    pub gets_no_jobs: AtomicBool,
+    /// It gets another client's invalidations (CLIENT TRACKING … REDIRECT).
+    pub is_redirect_target: AtomicBool,
+    /// Its socket, once a worker has the connection.
+    pub socket: OnceLock<SocketObserver>,
+    /// Wakes the connection's task when `killed` was set, or when the task has something to do with its
+    /// output.
+    pub wake: WakeSignal,
+}
+
+impl ClientInfo {
+    /// Notes that the client has sent or taken something, though no whole command has run.
+    pub fn note_activity(&self) {
+        self.last_command_at_ms.store(platform::wall_clock_ms(), Ordering::Relaxed);
+    }
+
+    /// Notes the command that the client ran last.
+    pub fn set_last_command(&self, row: RowNumber) {
+        self.last_command.store(row.number() + 1, Ordering::Relaxed);
+    }
+
+    /// The name of the command that the client ran last, lower case; `NULL` for none, as Redis prints it.
+    pub fn last_command(&self) -> &'static str {
+        let number = self.last_command.load(Ordering::Relaxed);
+        number.checked_sub(1).and_then(RowNumber::at).map_or("NULL", |row| row.spec().name)
+    }
+
+    /// Memory of the client's requests, replies and subscriptions, bytes.
+    pub fn memory_bytes(&self) -> usize {
+        let parts = [
+            &self.query_buffer_bytes,
+            &self.queued_bytes,
+            &self.output_buffer_bytes,
+            &self.subscriptions_bytes,
+            &self.prefixes_bytes,
+        ];
+        parts.into_iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum::<usize>() + self.mail.bytes()
+    }
+
+    /// RESET: the settings of the connection are those of a new one. The name and version of the client's
+    /// library stay, as in Redis, and so do its capabilities.
+    pub fn reset(&self) {
+        self.name.lock().clear();
+        self.database.store(0, Ordering::Relaxed);
+        let settings = [&self.resp3, &self.is_monitor, &self.no_evict, &self.no_touch, &self.readonly];
+        for setting in settings.into_iter().chain([&self.is_tracking, &self.is_broadcast]) {
+            setting.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether it has a subscription or runs MONITOR.
+    pub fn is_subscriber(&self) -> bool {
+        self.is_monitor.load(Ordering::Relaxed)
+            || self.subscription_counts.iter().any(|count| count.load(Ordering::Relaxed) > 0)
+    }
+
+    /// Its flags, as the letters of CLIENT LIST.
+    pub fn flags(&self) -> String {
+        let is = |setting: &AtomicBool| setting.load(Ordering::Relaxed);
+        let flags = [
+            (is(&self.is_monitor), 'O'),
+            (self.subscription_counts.iter().any(|count| count.load(Ordering::Relaxed) > 0), 'P'),
+            (self.queued.load(Ordering::Relaxed) > 0, 'x'),
+            (is(&self.is_waiting), 'b'),
+            (is(&self.is_tracking), 't'),
+            (is(&self.is_broadcast), 'B'),
+            (is(&self.readonly), 'r'),
+            (is(&self.no_evict), 'e'),
+            (is(&self.no_touch), 'T'),
+            (is(&self.is_forwarded), 'F'),
+        ];
+        let letters: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
+        if letters.is_empty() { "N".to_owned() } else { letters }
+    }
+
+    /// The capabilities that the client has announced with CLIENT CAPA, as the letters of CLIENT LIST.
+    pub fn capabilities(&self) -> &'static str {
+        if self.follows_redirects.load(Ordering::Relaxed) { "r" } else { "" }
+    }
+
+    /// Whether the client has disconnected, or is being disconnected. This asks the system, because the
+    /// client's own task notices it later.
+    pub fn has_left(&self) -> bool {
+        self.killed.load(Ordering::Acquire)
+            || self.has_hung_up.load(Ordering::Acquire)
+            || self.socket.get().is_some_and(SocketObserver::is_closed)
+    }
+
+    /// Whether its session can move to another master. What that one would have to tell a cache or a monitor
+    /// about the past is lost, and only a closed connection says so.
+    pub fn can_move(&self) -> bool {
+        let ties = [&self.is_monitor, &self.is_tracking, &self.is_redirect_target];
+        !ties.into_iter().any(|tie| tie.load(Ordering::Relaxed))
+    }
+
+    /// Whether its session is leaving a master, or waits for one.
+    pub fn is_between_masters(&self) -> bool {
+        let has_none = self.stay.epoch().is_none() && self.is_logged_in.load(Ordering::Relaxed);
+        self.is_of_service_port && (has_none || self.stay.is_recalled())
+    }
+
+    /// Has its session leave its master between two commands, if `is_over` says so of that master's epoch.
+    pub fn recall(&self, is_over: impl Fn(Epoch) -> bool) {
+        let recalled = |state: u64| Stay::epoch_of(state).filter(|it| is_over(*it)).map(|_| state | 1);
+        if self.stay.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, recalled).is_ok() {
+            self.wake.send();
+        }
+    }
+
+    /// Sets [`Self::gets_no_jobs`].
+    pub fn withhold_jobs(&self) {
+        self.gets_no_jobs.store(true, Ordering::Release);
+        self.wake.send();
+    }
+
+    /// Closes the connection soon, because of `client-output-buffer-limit`.
+    pub fn kill_for_output(&self) {
+        self.is_over_output_limit.store(true, Ordering::Relaxed);
+        self.kill();
+    }
+
+    /// Closes the connection soon.
+    pub fn kill(&self) {
+        self.killed.store(true, Ordering::Release);
+        self.wake.send();
+    }
+}
+
+/// A session's stay with one master of a replica set: the master's epoch plus 1, and in the lowest bit
+/// whether the session is recalled. They are one word, so that a late recall cannot hit the next stay.
+#[derive(Debug, Default)]
+pub struct Stay(AtomicU64);
+
+impl Stay {
+    /// Begins a stay with the master of this epoch; `None`: the session is with no master.
+    pub fn set(&self, epoch: Option<Epoch>) {
+        self.0.store(epoch.map_or(0, |epoch| (epoch.0 + 1) << 1), Ordering::SeqCst);
+    }
+
+    /// The epoch of the master that has the session.
+    pub fn epoch(&self) -> Option<Epoch> {
+        Self::epoch_of(self.0.load(Ordering::SeqCst))
+    }
+
+    /// Whether the session is to leave.
+    #[inline]
+    pub fn is_recalled(&self) -> bool {
+        self.0.load(Ordering::Acquire) & 1 == 1
+    }
+
+    fn epoch_of(state: u64) -> Option<Epoch> {
+        (state >> 1).checked_sub(1).map(Epoch)
+    }
+}
+
+/// Memory that the name of a subscribed channel or pattern takes, with the client and in the node's table,
+/// bytes.
+pub fn memory_of_name(name: &[u8]) -> usize {
+    2 * (name.len() + size_of::<Box<[u8]>>()) + size_of::<Arc<ClientInfo>>()
+}
+
+/// A wait for replicas, which CLIENT UNBLOCK can end.
+#[derive(Debug, Default)]
+pub struct ReplicaWait(AtomicU8);
+
+impl ReplicaWait {
+    const NOTHING: u8 = 0;
+    const REPLICAS: u8 = 1;
+    const TIMED_OUT: u8 = 2;
+    const ENDED: u8 = 3;
+
+    /// Begins the wait.
+    pub fn begin(&self) {
+        self.0.store(Self::REPLICAS, Ordering::Relaxed);
+    }
+
+    /// Whether CLIENT UNBLOCK has ended the wait: `Some(true)` with an error, `Some(false)` as if it had
+    /// timed out.
+    pub fn is_ended(&self) -> Option<bool> {
+        match self.0.load(Ordering::Relaxed) {
+            Self::TIMED_OUT => Some(false),
+            Self::ENDED => Some(true),
+            _ => None,
+        }
+    }
+
+    /// Called when the client no longer waits.
+    pub fn done(&self) {
+        self.0.store(Self::NOTHING, Ordering::Relaxed);
+    }
+
+    /// Ends the wait for CLIENT UNBLOCK; `false`: the client does not wait for replicas.
+    pub fn end(&self, with_error: bool) -> bool {
+        let how = if with_error { Self::ENDED } else { Self::TIMED_OUT };
+        self.0.compare_exchange(Self::REPLICAS, how, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+    }
+}
+
+/// Wakes one task. A signal that is sent while the task does not listen is kept; several signals count as
+/// one. Listening again costs next to nothing, and a connection does so between any two reads.
+#[derive(Debug, Default)]
+pub struct WakeSignal {
+    is_sent: AtomicBool,
+    listener: Mutex<Option<Waker>>,
+}
+
+impl WakeSignal {
+    /// Wakes the listening task, or else the next one that listens.
+    pub fn send(&self) {
+        self.is_sent.store(true, Ordering::SeqCst);
+        if let Some(listener) = &*self.listener.lock() {
+            listener.wake_by_ref();
+        }
+    }
+
+    /// Ready after a signal was sent. The signal is used up by this.
+    pub fn poll_received(&self, context: &mut Context<'_>) -> Poll<()> {
+        if self.take() {
+            return Poll::Ready(());
+        }
+        let mut listener = self.listener.lock();
+        if !listener.as_ref().is_some_and(|known| known.will_wake(context.waker())) {
+            *listener = Some(context.waker().clone());
+        }
+        drop(listener);
+        // A signal that was sent in between may have woken the previous listener only.
+        if self.take() { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// Waits for a signal.
+    pub async fn received(&self) {
+        poll_fn(|context| self.poll_received(context)).await;
+    }
+
+    fn take(&self) -> bool {
+        self.is_sent.load(Ordering::SeqCst) && self.is_sent.swap(false, Ordering::SeqCst)
+    }
+}
+
+/// The value of `counted_bytes` once a client has disconnected. From then on it is not counted.
+const DISCONNECTED: usize = usize::MAX;
+
+/// All connected clients.
+#[derive(Default)]
+pub struct Clients {
+    next_id: AtomicU64,
+    connected: Mutex<BTreeMap<u64, Arc<ClientInfo>>>,
+    /// The ids of the clients that may not have logged in yet, and since when; monotonic clock, ms.
+    awaited_logins: Mutex<BTreeMap<u64, u64>>,
+    /// Memory of all clients, as last counted for each.
+    memory_bytes: AtomicUsize,
+    /// Clients that were disconnected because of `maxmemory-clients`.
+    pub evicted: Counter,
+}
+
+impl Clients {
+    /// For a member of a replica set. Its ids begin at a random number, because they move to other members
+    /// with their clients. They stay below 2^53, which JavaScript can hold.
+    pub fn of_member() -> Self {
+        Self { next_id: AtomicU64::new(platform::rng().u64(1..900_000) * 10_000_000_000), ..Self::default() }
+    }
+
+    /// Enters a client that has just connected.
+    pub fn connect(&self, address: SocketAddr, local_address: SocketAddr, now_ms: u64) -> Arc<ClientInfo> {
+        self.enter(self.new_client(address, local_address, now_ms))
+    }
+
+    /// The same for `service-port`. `id` is the one that the client has got from another member.
+    pub fn connect_to_service(
+        &self,
+        id: Option<u64>,
+        address: SocketAddr,
+        local_address: SocketAddr,
+        connected_at_ms: u64,
+    ) -> Arc<ClientInfo> {
+        let new = self.new_client(address, local_address, connected_at_ms);
+        new.note_activity();
+        self.enter(ClientInfo { id: id.unwrap_or(new.id), is_of_service_port: true, ..new })
+    }
+
+    fn enter(&self, mut info: ClientInfo) -> Arc<ClientInfo> {
+        let mut connected = self.connected.lock();
+        while connected.contains_key(&info.id) {
+            info.id = self.new_id();
+        }
+        let info = Arc::new(info);
+        connected.insert(info.id, info.clone());
+        drop(connected);
+        self.await_login(info.id);
+        info
+    }
+
+    fn new_id(&self) -> u64 {
+        self.next_id.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Begins the time that a client has to log in.
+    pub fn await_login(&self, id: u64) {
+        self.awaited_logins.lock().insert(id, platform::monotonic_ms());
+    }
+
+    /// Disconnects the clients that have not logged in within `timeout_ms` (0: no limit), and returns them.
+    /// `now_ms` is of the monotonic clock.
+    pub fn close_late_logins(&self, timeout_ms: u64, now_ms: u64) -> Vec<Arc<ClientInfo>> {
+        let mut late = Vec::new();
+        self.awaited_logins.lock().retain(|&id, since_ms| {
+            let client = self.get(id).filter(|client| !client.is_logged_in.load(Ordering::Relaxed));
+            let Some(client) = client else { return false };
+            let has_time = timeout_ms == 0 || now_ms.saturating_sub(*since_ms) < timeout_ms;
+            if !has_time {
+                client.kill();
+                late.push(client);
+            }
+            has_time
+        });
+        late
+    }
+
+    /// Stands for the other nodes, when they ask this one to run commands. It is in no list, and cannot be
+    /// killed.
+    pub fn unlisted(&self) -> Arc<ClientInfo> {
+        let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
+        Arc::new(self.new_client(nowhere, nowhere, platform::wall_clock_ms()))
+    }
+
+    /// A client that is in no list, and does not count towards `maxclients`.
+    pub fn new_client(&self, address: SocketAddr, local_address: SocketAddr, now_ms: u64) -> ClientInfo {
+        ClientInfo {
+            id: self.new_id(),
+            address,
+            local_address,
+            connected_at_ms: now_ms,
+            last_command_at_ms: AtomicU64::new(now_ms),
+            name: Mutex::default(),
+            is_logged_in: AtomicBool::new(false),
+            user: Mutex::new(crate::acl::DEFAULT.into()),
+            library: Mutex::default(),
+            last_command: AtomicUsize::new(0),
+            database: AtomicU8::new(0),
+            resp3: AtomicBool::new(false),
+            queued: AtomicUsize::new(0),
+            queued_bytes: AtomicUsize::new(0),
+            watched: AtomicUsize::new(0),
+            query_buffer_bytes: AtomicUsize::new(0),
+            output_buffer_bytes: AtomicUsize::new(0),
+            unheard_messages: AtomicUsize::new(0),
+            subscriptions_bytes: AtomicUsize::new(0),
+            prefixes_bytes: AtomicUsize::new(0),
+            counted_bytes: AtomicUsize::new(0),
+            over_soft_limit_since_ms: AtomicU64::new(0),
+            is_waiting: AtomicBool::new(false),
+            replica_wait: ReplicaWait::default(),
+            blocked: Mutex::default(),
+            subscription_counts: Default::default(),
+            is_monitor: AtomicBool::new(false),
+            mail: Mailbox::default(),
+            no_evict: AtomicBool::new(false),
+            no_touch: AtomicBool::new(false),
+            readonly: AtomicBool::new(false),
+            is_tracking: AtomicBool::new(false),
+            is_broadcast: AtomicBool::new(false),
+            follows_redirects: AtomicBool::new(false),
+            killed: AtomicBool::new(false),
+            is_over_output_limit: AtomicBool::new(false),
+            is_of_service_port: false,
+            stay: Stay::default(),
+            is_forwarded: AtomicBool::new(false),
+            has_hung_up: AtomicBool::new(false),
+            gets_no_jobs: AtomicBool::new(false),
+            is_redirect_target: AtomicBool::new(false),
+            socket: OnceLock::new(),
+            wake: WakeSignal::default(),
+        }
+    }
+
+    /// Removes a client that has disconnected.
+    pub fn disconnect(&self, id: u64) {
+        if let Some(client) = self.connected.lock().remove(&id) {
+            let counted_bytes = client.counted_bytes.swap(DISCONNECTED, Ordering::Relaxed);
+            self.memory_bytes.fetch_sub(counted_bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts a client's memory again, unless it has disconnected. Returns that of all clients, bytes, as
+    /// last counted for each.
+    pub fn count_memory(&self, client: &ClientInfo) -> usize {
+        let bytes = client.memory_bytes();
+        // Several tasks may count the same client at the same time. Each subtracts the value that it has
+        // replaced.
+        let counted = client.counted_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |before| {
+            (before != DISCONNECTED).then_some(bytes)
+        });
+        let Ok(before) = counted else { return self.memory_bytes.load(Ordering::Relaxed) };
+        let all_before = self.memory_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+        all_before.wrapping_add(bytes.wrapping_sub(before))
+    }
+
+    /// The number of connected clients.
+    pub fn count(&self) -> usize {
+        self.connected.lock().len()
+    }
+
+    /// All connected clients by ascending id, except for those that are being disconnected.
+    pub fn all(&self) -> Vec<Arc<ClientInfo>> {
+        let stays = |client: &&Arc<ClientInfo>| !client.killed.load(Ordering::Acquire);
+        self.connected.lock().values().filter(stays).cloned().collect()
+    }
+
+    /// The client with this id, if it is connected.
+    pub fn get(&self, id: u64) -> Option<Arc<ClientInfo>> {
+        self.connected.lock().get(&id).cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_that_has_disconnected_is_not_counted_again() {
+        let clients = Clients::default();
+        let address = ([127, 0, 0, 1], 1).into();
+        let client = clients.connect(address, address, 0);
+        client.output_buffer_bytes.store(1000, Ordering::Relaxed);
+        assert_eq!(clients.count_memory(&client), 1000);
+        clients.disconnect(client.id);
+        // A task that has listed the clients before may still count this one.
+        assert_eq!(clients.count_memory(&client), 0);
+        assert_eq!(clients.count_memory(&clients.connect(address, address, 0)), 0);
+    }
+
+    #[test]
+    fn a_signal_wakes_the_listener_and_is_kept_if_there_is_none() {
+        let signal = Arc::new(WakeSignal::default());
+        signal.send();
+        signal.send();
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(signal.poll_received(&mut context).is_ready());
+        assert!(signal.poll_received(&mut context).is_pending(), "several signals count as one");
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        runtime.block_on(async {
+            let (started, ready) = tokio::sync::oneshot::channel();
+            let listening = signal.clone();
+            let task = tokio::spawn(async move {
+                started.send(()).unwrap();
+                listening.received().await;
+            });
+            ready.await.unwrap();
+            let sender = signal.clone();
+            std::thread::spawn(move || sender.send());
+            task.await.unwrap();
+        });
+    }
+}

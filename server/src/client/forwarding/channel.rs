@@ -1,0 +1,299 @@
+//! One client's bytes on a link. Both ends are alike. A side sends only as much as the other has room for, so
+//! a slow client holds up no other client of the link, and the link's buffers have a bound.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use holdfast_net::wire::frame::FrameKind;
+use tokio::sync::Notify;
+
+use super::messages::{CREDIT_BYTES, HEADER_BYTES, Kind, Message, WINDOW_BYTES};
+use crate::client::clients::ClientInfo;
+
+/// A frame takes no further message above this size, bytes.
+const FRAME_BYTES: usize = 256 << 10;
+
+/// The messages of all channels that wait for their link.
+#[derive(Default)]
+pub struct Outbox {
+    frames: RefCell<VecDeque<Vec<u8>>>,
+    /// The last frame that was sent, for its memory.
+    spare: RefCell<Vec<u8>>,
+    filled: Notify,
+}
+
+impl Outbox {
+    /// Queues a message.
+    pub fn put(&self, message: Message<'_>) {
+        let mut frames = self.frames.borrow_mut();
+        if frames.is_empty() {
+            self.filled.notify_one();
+        }
+        match frames.back_mut().filter(|frame| frame.len() + message.body.len() <= FRAME_BYTES) {
+            Some(frame) => message.write(frame),
+            None => message.write(frames.push_back_mut(self.spare.take())),
+        }
+    }
+
+    /// Waits until there may be something to send.
+    pub async fn filled(&self) {
+        self.filled.notified().await;
+    }
+
+    /// The oldest frame. `sent` is the one before.
+    pub fn take(&self, mut sent: Vec<u8>) -> Option<Vec<u8>> {
+        if (1..=FRAME_BYTES).contains(&sent.capacity()) {
+            sent.clear();
+            self.spare.replace(sent);
+        }
+        self.frames.borrow_mut().pop_front()
+    }
+}
+
+/// Why no more data come on a channel.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Last {
+    /// [`Kind::End`]
+    End,
+    /// [`Kind::Recall`]
+    Recall,
+    /// [`Kind::Return`], with its body.
+    Return(Bytes),
+    /// [`Kind::Close`], or the link has broken.
+    Close,
+}
+
+/// One end of a channel. Only one task may wait for it.
+pub struct Channel {
+    /// The client's entry on this node.
+    pub client: Arc<ClientInfo>,
+    /// [`Kind::ReadAhead`] has arrived.
+    pub may_read_ahead: Cell<bool>,
+    number: u64,
+    outbox: Rc<Outbox>,
+    state: RefCell<State>,
+}
+
+struct State {
+    received: VecDeque<u8>,
+    /// Bytes that were taken, and for which the other side has no credit yet.
+    taken: usize,
+    /// Bytes that may be sent.
+    credit: usize,
+    is_widened: bool,
+    last: Option<Last>,
+    waiting: Option<Waker>,
+}
+
+impl State {
+    fn wake(&mut self) {
+        self.waiting.take().into_iter().for_each(Waker::wake);
+    }
+
+    fn wait<T>(&mut self, context: &Context<'_>) -> Poll<T> {
+        if !self.waiting.as_ref().is_some_and(|known| known.will_wake(context.waker())) {
+            self.waiting = Some(context.waker().clone());
+        }
+        Poll::Pending
+    }
+}
+
+impl Channel {
+    /// The channel with this number, on the link of `outbox`.
+    pub fn new(number: u64, outbox: Rc<Outbox>, client: Arc<ClientInfo>) -> Rc<Self> {
+        let received = VecDeque::new();
+        let state =
+            State { received, taken: 0, credit: CREDIT_BYTES, is_widened: false, last: None, waiting: None };
+        Rc::new(Self { client, may_read_ahead: Cell::new(false), number, outbox, state: RefCell::new(state) })
+    }
+
+    /// Its number on its link.
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
+    /// Sends a message other than data.
+    pub fn send(&self, kind: Kind, body: &[u8]) {
+        self.outbox.put(Message { kind, channel: self.number, body });
+    }
+
+    /// Sends a message that has a session in it. `false`: it does not fit into a frame, and was not sent. It
+    /// would end the link, and with it the connections of all other clients.
+    #[must_use]
+    pub fn send_session(&self, kind: Kind, body: &[u8]) -> bool {
+        let fits = HEADER_BYTES + body.len() <= FrameKind::Clients.body_max();
+        if fits {
+            self.send(kind, body);
+        }
+        fits
+    }
+
+    // ---- for the link ----
+
+    /// Data have arrived. `false`: the other side has sent more than it may.
+    pub fn on_data(&self, bytes: &[u8]) -> bool {
+        let mut state = self.state.borrow_mut();
+        state.received.extend(bytes);
+        state.wake();
+        state.last.is_none() && state.received.len() + state.taken <= WINDOW_BYTES
+    }
+
+    /// [`Kind::Credit`] has arrived.
+    pub fn on_credit(&self) {
+        let mut state = self.state.borrow_mut();
+        state.credit += CREDIT_BYTES;
+        state.wake();
+    }
+
+    /// No more data come. A session that was returned stays so when the link breaks afterwards.
+    pub fn on_last(&self, last: Last) {
+        let mut state = self.state.borrow_mut();
+        if !matches!(state.last, Some(Last::Return(_))) {
+            state.last = Some(last);
+        }
+        state.wake();
+    }
+
+    // ---- for the client's task ----
+
+    /// On the master: gives both directions their whole window. Until then a client occupies little memory on
+    /// either member, because anybody can connect.
+    pub fn widen(&self) {
+        let mut state = self.state.borrow_mut();
+        if !std::mem::replace(&mut state.is_widened, true) {
+            state.credit += WINDOW_BYTES - CREDIT_BYTES;
+            (1..WINDOW_BYTES / CREDIT_BYTES).for_each(|_| self.send(Kind::Credit, &[]));
+        }
+    }
+
+    /// Why no more data come after those that have arrived.
+    pub fn last(&self) -> Option<Last> {
+        self.state.borrow().last.clone()
+    }
+
+    /// Ready when data have arrived (`None`), or when all are taken and no more come. A recalled channel
+    /// stays pending: its client has not closed its side.
+    pub fn poll_received(&self, context: &Context<'_>) -> Poll<Option<Last>> {
+        let mut state = self.state.borrow_mut();
+        match &state.last {
+            _ if !state.received.is_empty() => Poll::Ready(None),
+            None | Some(Last::Recall) => state.wait(context),
+            last => Poll::Ready(last.clone()),
+        }
+    }
+
+    /// Offers the first of the bytes that have arrived. `take` returns how many it has taken. If that is
+    /// none, the next offer begins with the same bytes.
+    ///
+    /// # Errors
+    /// That of `take`.
+    pub fn take(&self, take: impl FnOnce(&[u8]) -> io::Result<usize>) -> io::Result<usize> {
+        let mut state = self.state.borrow_mut();
+        let count = take(state.received.make_contiguous())?;
+        state.received.drain(..count);
+        if state.received.is_empty() {
+            // An idle connection keeps little memory.
+            state.received.clear();
+            state.received.shrink_to(1024);
+        }
+        state.taken += count;
+        while state.taken >= CREDIT_BYTES {
+            state.taken -= CREDIT_BYTES;
+            self.send(Kind::Credit, &[]);
+        }
+        Ok(count)
+    }
+
+    /// Takes all bytes that have arrived, at the end of the channel.
+    pub fn take_rest(&self) -> Vec<u8> {
+        std::mem::take(&mut self.state.borrow_mut().received).into()
+    }
+
+    /// Ready with the number of bytes that may be sent, when there are any.
+    pub fn poll_credit(&self, context: &Context<'_>) -> Poll<usize> {
+        let mut state = self.state.borrow_mut();
+        if state.credit > 0 { Poll::Ready(state.credit) } else { state.wait(context) }
+    }
+
+    /// Sends as much of `bytes` as the other side has room for, and returns how much that was.
+    ///
+    /// # Errors
+    /// `WouldBlock` when it has no room.
+    pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+        let mut state = self.state.borrow_mut();
+        let count = bytes.len().min(state.credit);
+        if count == 0 {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        state.credit -= count;
+        self.send(Kind::Data, &bytes[..count]);
+        Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::clients::Clients;
+
+    fn end() -> Rc<Channel> {
+        Channel::new(1, Rc::default(), Clients::default().unlisted())
+    }
+
+    fn deliver(from: &Channel, to: &Channel) {
+        while let Some(frame) = from.outbox.take(Vec::new()) {
+            let mut rest = &frame[..];
+            while let Some(message) = Message::read(&mut rest) {
+                match message.kind {
+                    Kind::Data => assert!(to.on_data(message.body)),
+                    _ => to.on_credit(),
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn both_directions_have_one_credit_until_the_master_widens_the_channel() {
+        let (master, member, all) = (end(), end(), vec![0; 2 * WINDOW_BYTES]);
+        let sent = || [&master, &member].map(|side| side.try_write(&all).unwrap());
+        assert_eq!(sent(), [CREDIT_BYTES; 2]);
+        master.widen();
+        master.widen();
+        deliver(&master, &member);
+        assert_eq!(sent(), [WINDOW_BYTES - CREDIT_BYTES; 2]);
+    }
+
+    #[test]
+    fn a_session_that_no_frame_holds_is_not_sent() {
+        let (channel, too_large) = (end(), vec![0; FrameKind::Clients.body_max() - HEADER_BYTES + 1]);
+        assert!(!channel.send_session(Kind::Open, &too_large));
+        assert!(channel.outbox.take(Vec::new()).is_none());
+    }
+
+    #[test]
+    fn a_sender_gets_on_only_as_fast_as_the_receiver_takes() {
+        let (sender, receiver) = (end(), end());
+        let all: Vec<u8> = (0..=250).cycle().take(5 * WINDOW_BYTES).collect();
+        let (mut sent, mut got) = (0, Vec::new());
+        while got.len() < all.len() {
+            while let Ok(count) = sender.try_write(&all[sent..]) {
+                sent += count;
+            }
+            assert!(sent - got.len() <= WINDOW_BYTES);
+            deliver(&sender, &receiver);
+            let some = |bytes: &[u8]| {
+                got.extend_from_slice(&bytes[..bytes.len().min(10_000)]);
+                Ok(bytes.len().min(10_000))
+            };
+            assert!(receiver.take(some).unwrap() > 0, "the sender waits for credit that never comes");
+            deliver(&receiver, &sender);
+        }
+        assert!(got == all);
+        assert!(!receiver.on_data(&all[..=WINDOW_BYTES]), "more than the window");
+    }
+}

@@ -1,0 +1,240 @@
+//! FORMAT: the messages on a link that forwards clients. A frame of kind Clients has one message or more.
+//! Numbers are little-endian.
+//!
+//! ```text
+//! 0      1         9        13
+//! | kind | channel | length | body … |
+//! ```
+//!
+//! [`Kind`] says what each body is. Structs are MessagePack arrays of their fields. A new field goes to the
+//! end and has a default. A member that cannot read a message closes the link, and its clients connect again.
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+/// Bytes before the body of a message.
+pub const HEADER_BYTES: usize = 13;
+/// Bytes that one side of a channel may send before the other has taken any, once the client has logged in.
+pub const WINDOW_BYTES: usize = 256 << 10;
+/// Bytes that one [`Kind::Credit`] stands for. Each side of a new channel has one.
+pub const CREDIT_BYTES: usize = WINDOW_BYTES / 8;
+
+/// What a message says.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u8)]
+pub enum Kind {
+    /// To the master: a channel begins. The body is an [`Opening`].
+    Open = 1,
+    /// Bytes from the client, or for it.
+    Data = 2,
+    /// The receiver has room for [`CREDIT_BYTES`] more.
+    Credit = 3,
+    /// To the master: the client has closed its side.
+    End = 4,
+    /// To the master: no more data follow, and the session is wanted back.
+    Recall = 5,
+    /// The answer to that, after the last reply. The body is a [`Carried`]. The channel has ended.
+    Return = 6,
+    /// The connection has ended.
+    Close = 7,
+    /// To the successor in a handover: the text of a script from SCRIPT LOAD.
+    LoadedScript = 8,
+    /// The same, from EVAL.
+    EvaluatedScript = 9,
+    /// To the successor, after the scripts. The body is a [`Handover`].
+    Handover = 10,
+    /// The link still works. Both sides send it from time to time while the link has channels.
+    Alive = 11,
+    /// The first answer to [`Kind::Recall`] if the client has logged in: its further input may be read and
+    /// kept for the next master. A stranger gets no memory for that.
+    ReadAhead = 12,
+    /// To the master: the forwarding member stops. The client's blocking commands take nothing any more.
+    Stopping = 13,
+}
+
+/// One message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Message<'a> {
+    /// What it says.
+    pub kind: Kind,
+    /// The number that the forwarding member has given the channel; 0 for messages about no client.
+    pub channel: u64,
+    /// Shorter than 4 GiB.
+    pub body: &'a [u8],
+}
+
+impl<'a> Message<'a> {
+    /// Appends the message to a frame's body.
+    pub fn write(self, frame: &mut Vec<u8>) {
+        let length = u32::try_from(self.body.len()).expect("no frame is that long");
+        frame.push(self.kind as u8);
+        frame.extend_from_slice(&self.channel.to_le_bytes());
+        frame.extend_from_slice(&length.to_le_bytes());
+        frame.extend_from_slice(self.body);
+    }
+
+    /// Takes the first message off a frame's body. `None`: it is cut short, or of an unknown kind.
+    pub fn read(frame: &mut &'a [u8]) -> Option<Self> {
+        use Kind::*;
+        const KINDS: [Kind; 13] = [
+            Open,
+            Data,
+            Credit,
+            End,
+            Recall,
+            Return,
+            Close,
+            LoadedScript,
+            EvaluatedScript,
+            Handover,
+            Alive,
+            ReadAhead,
+            Stopping,
+        ];
+        let (number, rest) = frame.split_first()?;
+        let kind = *KINDS.get(usize::from(*number).checked_sub(1)?)?;
+        let (channel, rest) = rest.split_first_chunk()?;
+        let (length, rest) = rest.split_first_chunk()?;
+        let (body, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        *frame = rest;
+        Some(Self { kind, channel: u64::from_le_bytes(*channel), body })
+    }
+}
+
+/// A client whose session the master is to host.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Opening {
+    /// Its CLIENT ID.
+    pub id: u64,
+    /// Where it has connected from.
+    pub address: SocketAddr,
+    /// The address that it has connected to.
+    pub local_address: SocketAddr,
+    /// When it connected, wall clock, ms.
+    pub connected_at_ms: u64,
+    /// The epoch in which the forwarding member takes the receiver for the master.
+    pub epoch: u64,
+    /// How its session begins.
+    pub start: Start,
+}
+
+/// How a session begins on a member.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Start {
+    /// The client has just connected. With `tls-auth-clients-user`: the names in its checked certificate.
+    New(Option<Vec<String>>),
+    /// It goes on where it was on another member.
+    Moved(Box<MovedSession>),
+}
+
+/// What goes with a connection from one master to the next.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Carried {
+    /// Its session.
+    pub start: Start,
+    /// Input that has not run. There is no other copy of it, so no request can run twice.
+    #[serde(with = "serde_bytes")]
+    pub unread: Vec<u8>,
+}
+
+/// A session between two commands.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct MovedSession {
+    /// The epoch of the master that it has left.
+    pub epoch: u64,
+    /// `None`: it has not logged in.
+    pub login: Option<MovedLogin>,
+    /// It speaks RESP3.
+    pub is_resp3: bool,
+    /// SELECT
+    pub database: u8,
+    /// CLIENT SETNAME
+    pub name: ByteBuf,
+    /// CLIENT SETINFO: name and version.
+    pub library: (ByteBuf, ByteBuf),
+    /// CLIENT REPLY: 0 on, 1 off, 2 skip the next, 3 skip the present one.
+    pub reply_mode: u8,
+    /// CLIENT NO-TOUCH
+    pub no_touch: bool,
+    /// CLIENT NO-EVICT
+    pub no_evict: bool,
+    /// Its open MULTI.
+    pub transaction: Option<MovedTransaction>,
+    /// It has watched keys. They count as changed.
+    pub has_watched: bool,
+    /// Channels, patterns, shard channels.
+    pub subscriptions: [Vec<ByteBuf>; 3],
+    /// Its next request was blocked.
+    pub blocked: Option<MovedWait>,
+}
+
+/// Who a moved client is.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MovedLogin {
+    /// The user's name.
+    pub user: String,
+    /// The hashes of that user's passwords; `None` for `nopass`. With others it may be a new user of the same
+    /// name.
+    pub passwords: Option<Vec<String>>,
+}
+
+/// An open MULTI.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MovedTransaction {
+    /// The words of each queued command.
+    pub queue: Vec<Vec<ByteBuf>>,
+    /// A command was refused.
+    pub failed: bool,
+    /// The database that the last queued SELECT names.
+    pub selected: Option<u8>,
+}
+
+/// The wait of a blocked request.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MovedWait {
+    /// What is left of its timeout; `None`: it has none.
+    pub left_ms: Option<u64>,
+    /// Its words, if they were fixed when it began to wait (XREAD from `$` on).
+    pub arguments: Option<Vec<ByteBuf>>,
+}
+
+/// The last word of a master that hands over. It runs no command after this.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Handover {
+    /// Its epoch.
+    pub epoch: u64,
+    /// How many sessions with subscriptions are going to move. It is sent again when one has disconnected.
+    pub subscribers: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_net::wire::body;
+
+    use super::*;
+
+    #[test]
+    fn known_messages_have_the_bytes_that_they_had_in_version_1() {
+        let handover = body::encode(&Handover { epoch: 7, subscribers: 2 }).unwrap();
+        let session = MovedSession { epoch: 7, database: 3, has_watched: true, ..MovedSession::default() };
+        let carried = Carried { start: Start::Moved(Box::new(session)), unread: b"PING".to_vec() };
+        let carried = body::encode(&carried).unwrap();
+        let messages = [
+            Message { kind: Kind::Handover, channel: 0, body: &handover },
+            Message { kind: Kind::Return, channel: 258, body: &carried },
+        ];
+        let mut frame = Vec::new();
+        messages.iter().for_each(|message| message.write(&mut frame));
+        let known = b"\x0a\0\0\0\0\0\0\0\0\x03\0\0\0\x92\x07\x02\x06\x02\x01\0\0\0\0\0\0\x24\0\0\0\
+            \x92\x81\xa5Moved\x9d\x07\xc0\xc2\x03\xc4\0\x92\xc4\0\xc4\0\0\xc2\xc2\xc0\xc3\x93\x90\x90\x90\xc0\
+            \xc4\x04PING";
+        assert_eq!(frame, known);
+        let mut rest = &frame[..];
+        assert_eq!(messages.map(|_| Message::read(&mut rest)), messages.map(Some));
+        for length in 0..HEADER_BYTES + handover.len() {
+            assert_eq!(Message::read(&mut &frame[..length]), None, "cut after {length} bytes");
+        }
+    }
+}

@@ -1,0 +1,377 @@
+//! Messages about keys (`notify-keyspace-events`). They say in Redis's words what happened to a key, on the
+//! channels `__keyspace@<database>__:<key>` and `__keyevent@<database>__:<event>`. Only clients of this node
+//! get them, as in Redis.
+
+mod misses;
+
+use std::cell::RefCell;
+
+use holdfast_ids::DatabaseId;
+use holdfast_protocol::command_table::arguments::is;
+use holdfast_protocol::command_table::{CommandId, keys};
+use holdfast_protocol::resp::Arguments;
+use holdfast_replication::Published;
+use holdfast_storage::mutation::{DeleteReason, Expiry, ListEnd, Mutation};
+use holdfast_storage::slots::KeyEventListener;
+
+use self::misses::Misses;
+use super::key_event_queue::Publication;
+use crate::config::{Config, KeyEvents};
+
+/// One event of one key.
+struct Event {
+    class: char,
+    name: &'static str,
+    database: DatabaseId,
+    key: Box<[u8]>,
+}
+
+/// Records the events of one request.
+#[derive(Default)]
+pub struct Recorder {
+    wanted: KeyEvents,
+    state: RefCell<State>,
+}
+
+#[derive(Default)]
+struct State {
+    command: Option<CommandId>,
+    /// The event's name when the present command changes a sorted set.
+    sorted_set_event: &'static str,
+    /// The present command sets fields of a hash, and they expire when they did before.
+    keeps_expiry: bool,
+    /// The present command has written fields of a hash.
+    has_set_fields: bool,
+    /// Whether the command is XGROUP SETID.
+    sets_group_id: bool,
+    /// The present command is an INCREX with BYFLOAT.
+    adds_float: bool,
+    misses: Misses,
+    events: Vec<Event>,
+    /// How many of `events` come from commands before the present one.
+    earlier: usize,
+}
+
+impl Recorder {
+    /// `None`: the configuration asks for no such messages.
+    #[inline]
+    pub fn new(config: &Config) -> Option<Self> {
+        let wanted = config.notify_keyspace_events;
+        wanted.are_sent().then(|| Self { wanted, state: RefCell::default() })
+    }
+
+    /// As [`Self::new`], in memory that is kept for many requests. Nearly always the configuration asks for
+    /// no messages, and then there is nothing to create and to drop.
+    #[inline]
+    pub fn for_next_request(&mut self, config: &Config) -> Option<&Self> {
+        *self = Self::new(config)?;
+        Some(self)
+    }
+
+    /// The messages about everything that has happened since the last call.
+    pub fn take(&self) -> Vec<Publication> {
+        let state = &mut *self.state.borrow_mut();
+        state.earlier = 0;
+        let events = std::mem::take(&mut state.events);
+        let mut publications = Vec::with_capacity(events.len());
+        for Event { name, database, key, .. } in events {
+            let database = database.0;
+            let mut publish = |channel: Vec<u8>, message: &[u8]| {
+                let published = Published { channel, message: message.to_vec(), is_sharded: false };
+                publications.push(Publication { published, only_here: true });
+            };
+            if self.wanted.has('K') {
+                publish([format!("__keyspace@{database}__:").as_bytes(), &key].concat(), name.as_bytes());
+            }
+            if self.wanted.has('E') {
+                publish(format!("__keyevent@{database}__:{name}").into_bytes(), &key);
+            }
+        }
+        publications
+    }
+
+    fn note(&self, state: &mut State, class: char, name: &'static str, database: DatabaseId, key: &[u8]) {
+        if self.wanted.has(class) {
+            state.events.push(Event { class, name, database, key: key.into() });
+        }
+    }
+}
+
+impl KeyEventListener for Recorder {
+    fn begins(&self, request: &[&[u8]]) {
+        let mut state = self.state.borrow_mut();
+        state.command = request.first().and_then(|name| CommandId::lookup(name));
+        state.earlier = state.events.len();
+        state.has_set_fields = false;
+        state.sets_group_id =
+            state.command == Some(CommandId::Xgroup) && request.get(1).is_some_and(|word| is(word, "SETID"));
+        state.sorted_set_event = state.command.map_or("zadd", |id| sorted_set_event(id, request));
+        state.adds_float = state.command == Some(CommandId::Increx)
+            && request.iter().skip(2).any(|word| is(word, "BYFLOAT"));
+        let reporting = state.command.filter(|_| self.wanted.has('m'));
+        state.misses = reporting.map_or(Misses::Unreported, |id| Misses::of(id, request));
+        state.keeps_expiry = match state.command {
+            Some(CommandId::Hincrby | CommandId::Hincrbyfloat) => true,
+            Some(CommandId::Hsetex) => {
+                let mut options = request.iter().skip(2).take_while(|word| !is(word, "FIELDS"));
+                options.any(|word| is(word, "KEEPTTL"))
+            }
+            _ => false,
+        };
+    }
+
+    fn changed(&self, database: DatabaseId, mutation: &Mutation<'_>, is_new: bool, exists: bool) {
+        let state = &mut *self.state.borrow_mut();
+        let moves = matches!(
+            state.command,
+            Some(CommandId::Lmove | CommandId::Rpoplpush | CommandId::Blmove | CommandId::Brpoplpush)
+        );
+        if moves && matches!(mutation, Mutation::ListPush { .. }) {
+            // Redis tells the event of the destination before that of the source.
+            let popped = state.events.split_off(state.earlier);
+            self.note_change(state, database, mutation, is_new, exists);
+            state.events.extend(popped);
+        } else {
+            self.note_change(state, database, mutation, is_new, exists);
+        }
+    }
+
+    fn missed(&self, database: DatabaseId, key: &[u8]) {
+        let state = &mut *self.state.borrow_mut();
+        let reads = state.misses.note(key);
+        let is_noted = || state.events.last().is_some_and(|last| last.class == 'm' && *last.key == *key);
+        if reads && !is_noted() {
+            self.note(state, 'm', "keymiss", database, key);
+        }
+    }
+}
+
+impl Recorder {
+    fn note_change(
+        &self,
+        state: &mut State,
+        database: DatabaseId,
+        mutation: &Mutation<'_>,
+        is_new: bool,
+        exists: bool,
+    ) {
+        let Some(key) = mutation.key() else { return };
+        let (command, sorted_set_event) = (state.command, state.sorted_set_event);
+        let name = command.map_or("", |id| id.spec().name);
+        let stores = name.ends_with("store")
+            || matches!(command, Some(CommandId::Sort | CommandId::Georadius | CommandId::Georadiusbymember));
+        if stores
+            && !matches!(mutation, Mutation::Delete { .. })
+            && state.events.last().is_some_and(|last| last.name == "del" && *last.key == *key)
+        {
+            // The key was replaced, not deleted.
+            state.events.pop();
+        }
+        match mutation {
+            // Redis calls the destination of these commands new, even if it existed.
+            Mutation::Rename { to, .. } | Mutation::Copy { to, .. } => {
+                self.note(state, 'n', "new", database, to);
+            }
+            _ if is_new => self.note(state, 'n', "new", database, key),
+            _ => {}
+        }
+        state.has_set_fields |= matches!(mutation, Mutation::HashSet { .. });
+        let (class, event) = match mutation {
+            Mutation::SetString { .. } | Mutation::SpliceString { .. }
+                if matches!(command, Some(CommandId::Pfcount | CommandId::Pfdebug)) =>
+            {
+                // These commands store a count, or another form of the same elements. Redis sends no event
+                // for that.
+                return;
+            }
+            Mutation::SetString { .. } if state.adds_float => ('$', "incrbyfloat"),
+            Mutation::SetString { .. } | Mutation::SetInteger { .. } | Mutation::SpliceString { .. } => {
+                ('$', string_event(command))
+            }
+            Mutation::Delete { reason: DeleteReason::Expired, .. } => ('x', "expired"),
+            Mutation::Delete { reason: DeleteReason::Evicted, .. } => ('e', "evicted"),
+            Mutation::Delete { .. } => match command {
+                // These commands are logged as a deletion when they remove a whole collection.
+                Some(CommandId::Ltrim) => ('l', "ltrim"),
+                Some(CommandId::Spop) => ('s', "spop"),
+                Some(id) if id.spec().name.starts_with('z') && !stores => ('z', sorted_set_event),
+                Some(id) if id.spec().name.starts_with("bz") => ('z', sorted_set_event),
+                Some(id) if deletes_by_past_time(id) => ('x', "expired"),
+                Some(CommandId::Move) => ('g', "move_from"),
+                Some(CommandId::Rename | CommandId::Renamenx) => ('g', "rename_from"),
+                _ => ('g', "del"),
+            },
+            Mutation::ExpireAt { .. } => ('g', "expire"),
+            Mutation::Persist { .. } => ('g', "persist"),
+            Mutation::Rename { from, to } => {
+                self.note(state, 'g', "rename_from", database, from);
+                return self.note(state, 'g', "rename_to", database, to);
+            }
+            Mutation::Copy { to, .. } => return self.note(state, 'g', "copy_to", database, to),
+            Mutation::Restore { .. } => match command {
+                Some(CommandId::Copy) => ('g', "copy_to"),
+                Some(CommandId::Move) => ('g', "move_to"),
+                Some(CommandId::Rename | CommandId::Renamenx) => ('g', "rename_to"),
+                _ => ('g', "restore"),
+            },
+            Mutation::HashSet { .. } => match command {
+                Some(CommandId::Hincrby) => ('h', "hincrby"),
+                Some(CommandId::Hincrbyfloat) => ('h', "hincrbyfloat"),
+                _ => ('h', "hset"),
+            },
+            Mutation::HashDelete { .. } => ('h', "hdel"),
+            // The fields expire when they did before.
+            Mutation::FieldsExpireAt { .. } if state.keeps_expiry => return,
+            Mutation::FieldsExpireAt { at_ms: 0, .. } => ('h', "hpersist"),
+            Mutation::FieldsExpireAt { .. } => ('h', "hexpire"),
+            Mutation::FieldsExpired { .. } => {
+                // HSETEX with a time in the past. Valkey tells that the fields got a time, and then that it
+                // is over.
+                if command == Some(CommandId::Hsetex) && state.has_set_fields {
+                    self.note(state, 'h', "hexpire", database, key);
+                }
+                ('h', "hexpired")
+            }
+            Mutation::ListPush { .. } if command == Some(CommandId::Sort) => ('l', "sortstore"),
+            Mutation::ListPush { end: ListEnd::Left, .. } => ('l', "lpush"),
+            Mutation::ListPush { end: ListEnd::Right, .. } => ('l', "rpush"),
+            Mutation::ListPop { end: ListEnd::Left, .. } => ('l', "lpop"),
+            Mutation::ListPop { end: ListEnd::Right, .. } => ('l', "rpop"),
+            Mutation::ListSet { .. } => ('l', "lset"),
+            Mutation::ListInsert { .. } => ('l', "linsert"),
+            Mutation::ListRemove { .. } => ('l', "lrem"),
+            Mutation::ListTrim { .. } => ('l', "ltrim"),
+            Mutation::SetAdd { .. } => ('s', if stores { name } else { "sadd" }),
+            Mutation::SetRemove { .. } => {
+                ('s', if command == Some(CommandId::Spop) { "spop" } else { "srem" })
+            }
+            Mutation::SortedSetAdd { .. } | Mutation::SortedSetRemove { .. } => ('z', sorted_set_event),
+            Mutation::StreamAdd { .. } => ('t', "xadd"),
+            // With ACKED, trimming leaves some entries between those that it removes.
+            Mutation::StreamDelete { .. } if matches!(command, Some(CommandId::Xadd | CommandId::Xtrim)) => {
+                ('t', "xtrim")
+            }
+            Mutation::StreamDelete { .. } => ('t', "xdel"),
+            Mutation::StreamTrim { .. } => ('t', "xtrim"),
+            Mutation::StreamSet { .. } if command == Some(CommandId::Xsetid) => ('t', "xsetid"),
+            Mutation::GroupSet { .. } if state.sets_group_id => ('t', "xgroup-setid"),
+            Mutation::GroupSet { .. } if command == Some(CommandId::Xgroup) => ('t', "xgroup-create"),
+            Mutation::GroupDelete { .. } => ('t', "xgroup-destroy"),
+            Mutation::ConsumerSet { .. } => ('t', "xgroup-createconsumer"),
+            Mutation::ConsumerDelete { .. } => ('t', "xgroup-delconsumer"),
+            Mutation::StreamSet { .. }
+            | Mutation::GroupSet { .. }
+            | Mutation::Deliver { .. }
+            | Mutation::Claim { .. }
+            | Mutation::Release { .. }
+            | Mutation::IdempotencySet { .. }
+            | Mutation::IdempotencyAdd { .. }
+            | Mutation::IdempotencyExpired { .. }
+            | Mutation::Acknowledge { .. }
+            | Mutation::RestoreMore { .. }
+            | Mutation::Database { .. }
+            | Mutation::SwapDatabases { .. }
+            | Mutation::FlushSlot => return,
+        };
+        let is_noted = |last: &Event| last.name == event && *last.key == *key;
+        if matches!(mutation, Mutation::SpliceString { .. } | Mutation::StreamDelete { .. })
+            && state.events.len() > state.earlier
+            && state.events.last().is_some_and(is_noted)
+        {
+            // There is one event per command, even if it changes several places of the string or stream.
+            return;
+        }
+        self.note(state, class, event, database, key);
+        if let Mutation::SetString { expiry: Expiry::At(_), .. } = mutation {
+            self.note(state, 'g', "expire", database, key);
+        }
+        if !exists && !matches!(class, 'g' | 'x' | 'e') {
+            self.note(state, 'g', "del", database, key);
+        }
+    }
+}
+
+/// Whether the command deletes its key only when it is given a time in the past. Valkey 9 calls that
+/// `expired`, and Redis 8 `del`. For RESTORE both say `del`.
+fn deletes_by_past_time(id: CommandId) -> bool {
+    use CommandId as Id;
+    matches!(id, Id::Expire | Id::Pexpire | Id::Expireat | Id::Pexpireat | Id::Set | Id::Getex | Id::Msetex)
+}
+
+fn string_event(command: Option<CommandId>) -> &'static str {
+    use CommandId as Id;
+    match command {
+        Some(Id::Append) => "append",
+        Some(Id::Setrange) => "setrange",
+        Some(Id::Incr | Id::Incrby | Id::Increx | Id::Decr | Id::Decrby) => "incrby",
+        Some(Id::Incrbyfloat) => "incrbyfloat",
+        Some(Id::Setbit | Id::Bitfield) => "setbit",
+        Some(Id::Pfadd | Id::Pfmerge) => "pfadd",
+        _ => "set",
+    }
+}
+
+/// The event's name when this command changes a sorted set.
+fn sorted_set_event(id: CommandId, request: Arguments<'_>) -> &'static str {
+    use CommandId as Id;
+    match id {
+        Id::Zadd if request.iter().skip(2).take(5).any(|word| is(word, "INCR")) => "zincr",
+        Id::Zincrby => "zincr",
+        Id::Geoadd => "zadd",
+        Id::Georadius | Id::Georadiusbymember => "georadiusstore",
+        Id::Bzpopmin => "zpopmin",
+        Id::Bzpopmax => "zpopmax",
+        Id::Zmpop | Id::Bzmpop => {
+            let end = keys::key_indexes(id, request).last().and_then(|last| request.get(last + 1));
+            if end.is_some_and(|end| is(end, "MAX")) { "zpopmax" } else { "zpopmin" }
+        }
+        id => id.spec().name,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_storage::mutation::SmallList;
+
+    use super::*;
+
+    /// The channels of the messages when this command replaces the key `d` by this mutation.
+    fn events_of(request: &str, mutation: &Mutation<'_>) -> Vec<String> {
+        let config = Config { notify_keyspace_events: KeyEvents::parse("EA").unwrap(), ..Config::default() };
+        let recorder = Recorder::new(&config).expect("the configuration asks for messages");
+        let words: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
+        recorder.begins(&words);
+        let delete = Mutation::Delete { key: b"d"[..].into(), reason: DeleteReason::Command };
+        recorder.changed(DatabaseId::ZERO, &delete, false, false);
+        recorder.changed(DatabaseId::ZERO, mutation, false, true);
+        let channels = recorder.take().into_iter().map(|publication| publication.published.channel);
+        channels.map(|channel| String::from_utf8(channel).unwrap()).collect()
+    }
+
+    #[test]
+    fn sort_and_geo_searches_have_their_own_event_names() {
+        let (key, end) = (b"d"[..].into(), ListEnd::Right);
+        let list = Mutation::ListPush { key, end, values: SmallList::one(b"a"[..].into()) };
+        assert_eq!(events_of("SORT l STORE d", &list), ["__keyevent@0__:sortstore"]);
+        let entries = SmallList::one((1.0, b"a"[..].into()));
+        let set = Mutation::SortedSetAdd { key: b"d"[..].into(), entries };
+        assert_eq!(events_of("GEORADIUS p 1 1 1 km STORE d", &set), ["__keyevent@0__:georadiusstore"]);
+        assert_eq!(events_of("GEOSEARCHSTORE d p", &set), ["__keyevent@0__:geosearchstore"]);
+    }
+
+    #[test]
+    fn a_request_that_is_run_again_has_its_events_once() {
+        let config = |events| Config {
+            notify_keyspace_events: KeyEvents::parse(events).unwrap(),
+            ..Config::default()
+        };
+        let (on, off, mut recorder) = (config("EA"), config(""), Recorder::default());
+        let delete = Mutation::Delete { key: b"d"[..].into(), reason: DeleteReason::Command };
+        for _ in 0..2 {
+            let recorder = recorder.for_next_request(&on).expect("the configuration asks for messages");
+            recorder.changed(DatabaseId::ZERO, &delete, false, false);
+        }
+        assert_eq!(recorder.take().len(), 1);
+        assert!(recorder.for_next_request(&off).is_none());
+    }
+}

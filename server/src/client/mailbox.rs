@@ -1,0 +1,72 @@
+//! Messages for a client that answer none of its requests: published ones, notifications, MONITOR's lines.
+//! They wait here until the client's own task writes them between its replies.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use holdfast_protocol::resp::Protocol;
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+
+/// Messages that the same clients get, one after the other, encoded in RESP3.
+#[derive(Default, Debug)]
+pub struct Messages {
+    /// All messages.
+    pub bytes: Vec<u8>,
+    /// Where each message begins. In RESP2 only the byte there differs.
+    pub starts: SmallVec<[usize; 1]>,
+}
+
+impl From<Vec<u8>> for Messages {
+    /// A single message.
+    fn from(bytes: Vec<u8>) -> Self {
+        Self { bytes, starts: SmallVec::from_buf([0]) }
+    }
+}
+
+/// Messages that wait for a client's own task.
+#[derive(Default, Debug)]
+pub struct Mailbox {
+    messages: Mutex<VecDeque<Arc<Messages>>>,
+    bytes: AtomicUsize,
+}
+
+impl Mailbox {
+    /// Bytes of the waiting messages.
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Acquire)
+    }
+
+    /// Moves messages to `out` until they have about `bytes_max` bytes.
+    pub fn take(&self, bytes_max: usize, protocol: Protocol, out: &mut Vec<u8>) {
+        let mut waiting = self.messages.lock();
+        let mut taken = 0;
+        while taken < bytes_max
+            && let Some(messages) = waiting.pop_front()
+        {
+            let Messages { bytes, starts } = &*messages;
+            taken += bytes.len();
+            // A notification of a changed key (CLIENT TRACKING) cannot be sent in RESP2, where it would be
+            // taken for a reply. It was written before the client switched to RESP2.
+            if protocol == Protocol::Resp2 && bytes.starts_with(b">2\r\n") {
+                continue;
+            }
+            let before = out.len();
+            out.extend_from_slice(bytes);
+            // MONITOR's lines are the same in both protocols.
+            if protocol == Protocol::Resp2 && bytes.first() == Some(&b'>') {
+                starts.iter().for_each(|start| out[before + start] = b'*');
+            }
+        }
+        self.bytes.fetch_sub(taken, Ordering::AcqRel);
+    }
+
+    /// Adds messages. Returns the bytes of all that wait now.
+    pub fn put(&self, messages: Arc<Messages>) -> usize {
+        let mut waiting = self.messages.lock();
+        let length = messages.bytes.len();
+        waiting.push_back(messages);
+        self.bytes.fetch_add(length, Ordering::AcqRel) + length
+    }
+}

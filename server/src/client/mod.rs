@@ -1,0 +1,35 @@
+//! What the node keeps for its clients. A `ClientInfo` is visible to all threads; a `Session` belongs to the
+//! client's own task. Modules in layer order, lowest first.
+
+/// Messages that wait for a client's own task.
+pub(crate) mod mailbox;
+/// The connected clients.
+pub(crate) mod clients;
+/// Clients' connections between two members of a replica set.
+pub mod forwarding;
+/// A client's socket, or its channel from another member.
+pub(crate) mod stream;
+/// Memory of all clients together, and its limit.
+pub(crate) mod client_memory;
+/// Subscriptions, and the messages for subscribers.
+pub(crate) mod pubsub;
+/// A client as a line of CLIENT LIST.
+pub(crate) mod client_line;
+/// Messages that no client's request caused.
+pub(crate) mod key_event_queue;
+/// Messages about keys (`notify-keyspace-events`).
+pub(crate) mod key_events;
+/// Client-side caches (CLIENT TRACKING).
+pub(crate) mod tracking;
+/// Commands that took long, or were large (SLOWLOG, COMMANDLOG).
+pub(crate) mod command_log;
+/// Logs commands that change the node, with the client that sent them.
+pub(crate) mod audit;
+/// Holding commands back: CLIENT PAUSE and handovers.
+pub(crate) mod pause;
+/// The numbers by which records name their writers.
+pub(crate) mod writer_numbers;
+/// One client's state.
+pub mod session;
+/// MONITOR.
+pub(crate) mod monitors;

@@ -1,0 +1,166 @@
+//! Which user a client is, and what becomes of it when the users change.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, LazyLock};
+
+use holdfast_protocol::command_table::CommandId;
+
+use super::Session;
+use crate::acl::{Subject, User, UserTable, Users};
+use crate::client::pubsub::SubscriptionKind;
+use crate::client::writer_numbers::Grant;
+
+/// What a client has logged in with.
+#[derive(Clone)]
+pub enum Proof {
+    /// The password with this hash; empty for none.
+    Password(Arc<str>),
+    /// A certificate with the user's name.
+    Certificate,
+}
+
+impl Proof {
+    /// Whether a client could log in as this user with it now.
+    pub fn fits(&self, user: &User) -> bool {
+        match self {
+            Self::Password(hash) => user.accepts(hash),
+            Self::Certificate => user.is_on(),
+        }
+    }
+}
+
+/// A client's user.
+#[derive(Clone)]
+pub struct Login {
+    /// The user, with its rights as of `version`. It is `default` until the client logs in.
+    pub user: Arc<User>,
+    /// The version of the table that `user` is from.
+    pub version: u64,
+    /// Whether the client has shown a password, or needs none.
+    pub is_authenticated: bool,
+    /// This node is cut off, so that the users may have changed without its knowing.
+    pub is_in_doubt: bool,
+    /// The client got in with this while this node may have lacked newer users. It has to fit the users that
+    /// come, too.
+    on_trial: Option<Proof>,
+    /// None of the above needs a look before a command.
+    needs_no_check: bool,
+    /// Its user was deleted, or may not hear any more what it is listening to. The connection is to be
+    /// closed.
+    has_ended: bool,
+}
+
+impl Login {
+    /// That of the node itself, or of another node: it has all rights.
+    pub fn of_node() -> Self {
+        static USER: LazyLock<Arc<User>> = LazyLock::new(|| Arc::new(User::of_password("")));
+        Self::of(USER.clone(), 0, true)
+    }
+
+    /// That of a client that has just connected. `is_sure`: this node lacks no newer users than it has now.
+    pub fn of_new_client(users: &Users, is_sure: bool) -> Self {
+        let table = users.table();
+        let is_open = table.default_user().is_open();
+        Self {
+            on_trial: (is_open && !is_sure).then(|| Proof::Password(Arc::default())),
+            ..Self::of(table.default_user().clone(), table.version, is_open)
+        }
+    }
+
+    fn of(user: Arc<User>, version: u64, is_authenticated: bool) -> Self {
+        let needs_no_check = is_authenticated && user.has_all_rights();
+        Self {
+            user,
+            version,
+            is_authenticated,
+            is_in_doubt: false,
+            on_trial: None,
+            needs_no_check,
+            has_ended: false,
+        }
+    }
+
+    /// Whether the client may run any command.
+    #[inline]
+    pub fn needs_no_check(&self) -> bool {
+        self.needs_no_check
+    }
+
+    /// Whether the login is to be checked again when other users are stored.
+    #[inline]
+    pub fn is_on_trial(&self) -> bool {
+        self.on_trial.is_some()
+    }
+
+    /// The login has fitted the newest users.
+    pub fn end_trial(&mut self) {
+        self.on_trial = None;
+    }
+
+    /// Notes whether this node can rely on its users.
+    #[inline]
+    pub fn set_in_doubt(&mut self, is_in_doubt: bool) {
+        if self.is_in_doubt != is_in_doubt {
+            self.is_in_doubt = is_in_doubt;
+            self.needs_no_check = !is_in_doubt && self.is_authenticated && self.user.has_all_rights();
+        }
+    }
+}
+
+impl Session {
+    /// Makes the client this user of `table`. `on_trial` is its proof, if this node may lack newer users.
+    pub fn log_in(&mut self, table: &UserTable, user: &Arc<User>, on_trial: Option<Proof>) {
+        self.set_login(Login { on_trial, ..Login::of(user.clone(), table.version, true) });
+    }
+
+    pub(super) fn set_login(&mut self, mut login: Login) {
+        login.set_in_doubt(self.login.is_in_doubt);
+        self.info.is_logged_in.store(login.is_authenticated, Relaxed);
+        *self.info.user.lock() = login.user.name.clone();
+        (self.login, self.writer) = (login, Grant::default());
+    }
+
+    /// Takes the user's newest rights. `false`: the connection is to be closed, and gets no more messages.
+    #[inline]
+    pub fn follow_users(&mut self, users: &Users) -> bool {
+        if self.login.version != users.version() {
+            self.take_table(&users.table());
+        }
+        !self.login.has_ended
+    }
+
+    #[cold]
+    fn take_table(&mut self, table: &UserTable) {
+        let user = table.same_as_in(self.login.version, &self.login.user.name);
+        let on_trial = self.login.on_trial.clone();
+        let user = user.filter(|user| {
+            table.stored_since <= self.login.version || on_trial.as_ref().is_none_or(|proof| proof.fits(user))
+        });
+        match user.filter(|user| {
+            !self.login.has_ended && (Arc::ptr_eq(user, &self.login.user) || self.may_go_on_as(user))
+        }) {
+            Some(user) => {
+                // The password may have been removed since the client has connected.
+                let is_authenticated = self.login.is_authenticated || user.is_open();
+                self.set_login(Login {
+                    on_trial,
+                    ..Login::of(user.clone(), table.version, is_authenticated)
+                });
+            }
+            None => self.login.has_ended = true,
+        }
+    }
+
+    fn may_go_on_as(&self, user: &User) -> bool {
+        let id = CommandId::Monitor;
+        let monitor = Subject { id, spec: id.spec(), words: &[&b"monitor"[..]], database: self.database };
+        let may_hear = |kind| {
+            self.subscriptions
+                .of(kind)
+                .iter()
+                .all(|name| user.may_hear(name, kind == SubscriptionKind::Pattern))
+        };
+        SubscriptionKind::ALL.into_iter().all(may_hear)
+            && (!self.info.is_monitor.load(Relaxed) || user.check(&monitor).is_ok())
+    }
+}

@@ -1,0 +1,397 @@
+//! One client's state: its name, its protocol, its transaction. It belongs to the client's connection task.
+//! Other tasks see the part in [`crate::client::clients::ClientInfo`].
+
+/// Which user a client is.
+mod login;
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use foldhash::HashSet;
+use holdfast_ids::{DatabaseId, Lsn};
+use holdfast_storage::slots::Slots;
+use holdfast_storage::slots::WatchFlag;
+use tokio::sync::Mutex;
+use tokio::sync::mpsc::Receiver;
+
+pub use self::login::{Login, Proof};
+use holdfast_protocol::command_table::errors::CommandResult;
+use holdfast_protocol::command_table::{CommandError, CommandId};
+use holdfast_protocol::glob;
+use holdfast_protocol::resp::{Arguments, Protocol, ReplyWriter};
+
+use super::clients::{ClientInfo, memory_of_name};
+use super::key_event_queue::Publication;
+use super::pubsub::{Channels, SubscriptionKind};
+use super::tracking::{Caching, TrackingMode};
+use super::writer_numbers::Grant;
+use crate::archive::state::BackupObject;
+use crate::cluster::migration_states::Marked;
+use crate::psync::replicas::Wishes;
+use crate::stats::counters::Stats;
+
+/// A blocked client's position in the queue, and until when it waits. It is kept when the request is run
+/// again.
+#[derive(Clone, Debug)]
+pub struct QueuePosition {
+    /// Lower ones are served first.
+    pub number: u64,
+    /// When the wait times out, monotonic clock, ms; `None`: never.
+    pub deadline_ms: Option<u64>,
+    /// The arguments as they were fixed when the client was blocked, if the command does that (XREAD from `$`
+    /// on).
+    pub arguments: Option<Arc<[Box<[u8]>]>>,
+}
+
+/// Which replies a client wants (CLIENT REPLY).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum ReplyMode {
+    /// Every reply.
+    #[default]
+    On,
+    /// No reply until it says ON.
+    Off,
+    /// No reply to the next command.
+    SkipNext,
+    /// No reply to the present command.
+    Skip,
+}
+
+/// A command that waits for EXEC.
+pub struct QueuedCommand {
+    /// The command.
+    pub id: CommandId,
+    /// Its arguments, the name first.
+    pub arguments: Vec<Box<[u8]>>,
+}
+
+/// An open MULTI.
+#[derive(Default)]
+pub struct Transaction {
+    /// What EXEC will run, in order.
+    pub queue: Vec<QueuedCommand>,
+    /// Memory that the queue takes, bytes.
+    pub queued_bytes: usize,
+    /// A command was refused while queueing: EXEC answers EXECABORT, and nothing more is queued.
+    pub failed: bool,
+    /// The database that the last queued SELECT names, if the client's rights are checked.
+    pub selected: Option<DatabaseId>,
+}
+
+impl QueuedCommand {
+    /// Memory that a queued command takes, bytes.
+    pub fn memory_bytes(arguments: Arguments<'_>) -> usize {
+        let words: usize = arguments.iter().map(|word| word.len() + size_of::<Box<[u8]>>()).sum();
+        size_of::<Self>() + words
+    }
+}
+
+/// The keys a client watches, and whether one of them has changed.
+#[derive(Default)]
+pub struct Watching {
+    /// Set when one of the keys is changed.
+    pub flag: WatchFlag,
+    /// The keys, by database.
+    pub keys: HashSet<(DatabaseId, Box<[u8]>)>,
+    /// Memory that the keys take, bytes.
+    pub bytes: usize,
+}
+
+impl Watching {
+    /// Memory that one more watched key takes, here and in its slot, bytes.
+    pub fn memory_bytes(key: &[u8]) -> usize {
+        2 * (key.len() + size_of::<Box<[u8]>>()) + size_of::<WatchFlag>()
+    }
+}
+
+/// The channels and patterns that a client is subscribed to.
+#[derive(Default)]
+pub struct Subscriptions {
+    names: [HashSet<Box<[u8]>>; 3],
+    /// Memory that the names take, bytes.
+    bytes: usize,
+}
+
+impl Subscriptions {
+    /// The names of one kind.
+    pub fn of(&self, kind: SubscriptionKind) -> &HashSet<Box<[u8]>> {
+        &self.names[kind as usize]
+    }
+
+    /// Adds a subscription; `false`: it existed already.
+    pub fn add(&mut self, kind: SubscriptionKind, name: &[u8]) -> bool {
+        let is_new = self.names[kind as usize].insert(name.into());
+        self.bytes += if is_new { memory_of_name(name) } else { 0 };
+        is_new
+    }
+
+    /// Removes a subscription; `false`: there was none.
+    pub fn remove(&mut self, kind: SubscriptionKind, name: &[u8]) -> bool {
+        let existed = self.names[kind as usize].remove(name);
+        self.bytes -= if existed { memory_of_name(name) } else { 0 };
+        existed
+    }
+
+    /// Whether a message to this channel reaches the client.
+    pub fn hears(&self, channel: &[u8], is_sharded: bool) -> bool {
+        if is_sharded {
+            return self.of(SubscriptionKind::ShardChannel).contains(channel);
+        }
+        self.of(SubscriptionKind::Channel).contains(channel)
+            || self.of(SubscriptionKind::Pattern).iter().any(|pattern| glob::matches(pattern, channel))
+    }
+
+    /// The number of all subscriptions.
+    pub fn count(&self) -> usize {
+        self.names.iter().map(HashSet::len).sum()
+    }
+
+    /// The number that confirmations for this kind contain. Subscriptions to shard channels are counted apart
+    /// from the others.
+    pub fn confirmed_count(&self, kind: SubscriptionKind) -> usize {
+        let of_shards = self.names[SubscriptionKind::ShardChannel as usize].len();
+        if kind == SubscriptionKind::ShardChannel { of_shards } else { self.count() - of_shards }
+    }
+}
+
+/// How many lines MONITOR has shown of the present request. They are not shown again when the request is run
+/// again.
+#[derive(Default)]
+pub struct MonitorLines {
+    shown: Cell<u64>,
+    /// Lines of the present try.
+    passed: Cell<u64>,
+}
+
+impl MonitorLines {
+    /// Counts the next line; `false`: an earlier try has shown it.
+    pub fn is_next_new(&self) -> bool {
+        self.passed.set(self.passed.get() + 1);
+        let is_new = self.passed.get() > self.shown.get();
+        self.shown.set(self.shown.get().max(self.passed.get()));
+        is_new
+    }
+
+    /// The request is to be run again.
+    pub fn begin_again(&self) {
+        self.passed.set(0);
+    }
+}
+
+/// One client's state.
+pub struct Session {
+    /// The part of the state that other tasks may see.
+    pub info: Arc<ClientInfo>,
+    /// RESP2 or RESP3.
+    pub protocol: Protocol,
+    /// Its user.
+    pub login: Login,
+    /// READONLY: the client accepts replica reads.
+    pub readonly: bool,
+    /// Which replies the client wants (CLIENT REPLY).
+    pub reply_mode: ReplyMode,
+    /// The open MULTI, if any.
+    pub transaction: Option<Transaction>,
+    /// WATCHed keys.
+    pub watching: Watching,
+    /// CLIENT NO-TOUCH: reads leave access times alone.
+    pub no_touch: bool,
+    /// Set when the next request was blocked before: its position in the queue.
+    pub queue_position: Option<QueuePosition>,
+    /// Set while the next request is tried again: when it is given up, monotonic clock, ms.
+    pub retry_deadline_ms: Option<u64>,
+    /// What TIME has answered in the present script or transaction, µs.
+    pub frozen_time_us: Option<u64>,
+    /// The last mark that it has given a slot (CLUSTER SETSLOT).
+    pub last_mark: Option<Marked>,
+    /// Its subscriptions.
+    pub subscriptions: Subscriptions,
+    /// For which keys the client is notified (CLIENT TRACKING); `None`: it has no cache.
+    pub tracking_mode: Option<TrackingMode>,
+    /// What the client has said with CLIENT CACHING.
+    pub caching: Caching,
+    /// The selected database (SELECT).
+    database: DatabaseId,
+    /// Messages that the present command publishes.
+    pub published: Vec<Publication>,
+    /// The highest LSN that its replies have shown.
+    pub shown_lsn: Lsn,
+    /// The last error that a command gave to the client's script. If the script answers with the same error,
+    /// it is not counted again.
+    pub counted_error: Option<String>,
+    /// What MONITOR has shown of the present request.
+    pub monitor_lines: MonitorLines,
+    /// What the client has asked for with REPLCONF, PSYNC or SYNC.
+    pub follower: Wishes,
+    /// The number by which its records name it.
+    pub writer: Grant,
+    /// The objects of the backup that it makes (HF.ARCHIVE BACKUP).
+    pub backup: Option<Arc<Mutex<Receiver<BackupObject>>>>,
+}
+
+impl Session {
+    /// A client that has just connected.
+    pub fn new(info: Arc<ClientInfo>, login: Login) -> Self {
+        info.is_logged_in.store(login.is_authenticated, Ordering::Relaxed);
+        Self {
+            info,
+            protocol: Protocol::Resp2,
+            login,
+            readonly: false,
+            reply_mode: ReplyMode::On,
+            transaction: None,
+            watching: Watching::default(),
+            no_touch: false,
+            queue_position: None,
+            retry_deadline_ms: None,
+            frozen_time_us: None,
+            last_mark: None,
+            subscriptions: Subscriptions::default(),
+            tracking_mode: None,
+            caching: Caching::Unset,
+            database: DatabaseId::ZERO,
+            published: Vec::new(),
+            shown_lsn: Lsn::ZERO,
+            counted_error: None,
+            monitor_lines: MonitorLines::default(),
+            follower: Wishes::default(),
+            writer: Grant::default(),
+            backup: None,
+        }
+    }
+
+    /// RESET: everything is as for a client that has just connected. What other parts of the node know of the
+    /// client (its watches, subscriptions, cache) must have ended before.
+    pub fn reset(&mut self, login: Login) {
+        let shown_lsn = self.shown_lsn;
+        *self = Self { shown_lsn, ..Self::new(self.info.clone(), self.login.clone()) };
+        self.set_login(login);
+        self.info.reset();
+        self.share_transaction_size();
+    }
+
+    /// Counts an error that is sent to the client. An error about a part of a partitioned sorted set goes to
+    /// the node that has asked for the part. That node counts what its own client gets.
+    pub fn count_error(&mut self, stats: &Stats, error: &CommandError) {
+        if self.database == DatabaseId::PARTS {
+            return;
+        }
+        let text = error.to_string();
+        if !self.counted_error.take().is_some_and(|counted| text.starts_with(&counted)) {
+            stats.count_error(&text);
+        }
+    }
+
+    /// Called after a request has run. CLIENT CACHING applies to one request only.
+    pub fn end_caching(&mut self) {
+        self.caching =
+            if self.caching == Caching::NextRequest { Caching::ThisRequest } else { Caching::Unset };
+    }
+
+    /// Whether the client may cache what its present request reads.
+    pub fn may_cache_reads(&self) -> bool {
+        match self.tracking_mode {
+            Some(TrackingMode::Read) => true,
+            Some(TrackingMode::OptIn) => self.caching == Caching::ThisRequest,
+            Some(TrackingMode::OptOut) => self.caching != Caching::ThisRequest,
+            Some(TrackingMode::Broadcast) | None => false,
+        }
+    }
+
+    /// CLIENT SETNAME.
+    pub fn set_name(&mut self, name: &[u8]) {
+        *self.info.name.lock() = name.to_vec();
+        self.writer = Grant::default();
+    }
+
+    /// READONLY, or READWRITE.
+    pub fn set_readonly(&mut self, readonly: bool) {
+        self.readonly = readonly;
+        self.info.readonly.store(readonly, Ordering::Relaxed);
+    }
+
+    /// Begins or ends CLIENT TRACKING, and shows that to other tasks.
+    pub fn set_tracking_mode(&mut self, mode: Option<TrackingMode>) {
+        self.tracking_mode = mode;
+        self.info.is_tracking.store(mode.is_some(), Ordering::Relaxed);
+        self.info.is_broadcast.store(matches!(mode, Some(TrackingMode::Broadcast)), Ordering::Relaxed);
+    }
+
+    /// The database that its commands use.
+    pub fn database(&self) -> DatabaseId {
+        self.database
+    }
+
+    /// Makes its next commands use this database.
+    pub fn select(&mut self, database: DatabaseId) {
+        self.database = database;
+        self.info.database.store(database.0, Ordering::Relaxed);
+    }
+
+    /// Ends all watches of the client. UNWATCH, EXEC, DISCARD and the end of a connection do this.
+    pub fn unwatch_all(&mut self, slots: &Slots) {
+        let watching = std::mem::take(&mut self.watching);
+        for (database, key) in &watching.keys {
+            slots.unwatch(*database, key, &watching.flag);
+        }
+        self.share_transaction_size();
+    }
+
+    /// Shows other tasks how much the client watches and has queued since MULTI.
+    pub fn share_transaction_size(&self) {
+        let (queued, bytes) = match &self.transaction {
+            Some(transaction) => (transaction.queue.len() + 1, transaction.queued_bytes),
+            None => (0, 0),
+        };
+        self.info.queued.store(queued, Ordering::Relaxed);
+        self.info.queued_bytes.store(bytes + self.watching.bytes, Ordering::Relaxed);
+        self.info.watched.store(self.watching.keys.len(), Ordering::Relaxed);
+    }
+
+    /// Shows other tasks how much the client is subscribed to.
+    pub fn share_subscription_counts(&self) {
+        for (shown, names) in self.info.subscription_counts.iter().zip(&self.subscriptions.names) {
+            shown.store(names.len(), Ordering::Relaxed);
+        }
+        self.info.subscriptions_bytes.store(self.subscriptions.bytes, Ordering::Relaxed);
+    }
+
+    /// Writes the messages in the client's mailbox before the reply that is being written, in the protocol
+    /// that the client has used until now. Inside a transaction's reply, or when replies are not wanted, they
+    /// stay in the mailbox and are sent after the reply.
+    pub fn write_mail(&self, reply: &mut ReplyWriter<'_>, in_transaction: bool) {
+        if !in_transaction && self.reply_mode == ReplyMode::On {
+            let mut messages = Vec::new();
+            self.info.mail.take(usize::MAX, self.protocol, &mut messages);
+            reply.raw(&messages);
+        }
+    }
+
+    /// Checks whether subscriptions may end now: the client may be subscribed to what it has just published
+    /// itself.
+    ///
+    /// # Errors
+    /// [`CommandError::SlotClosed`]: the command is run again, until these messages have been sent.
+    pub fn check_own_messages(&self) -> CommandResult {
+        match self.info.unheard_messages.load(Ordering::Relaxed) {
+            0 => Ok(()),
+            _ => Err(CommandError::SlotClosed),
+        }
+    }
+
+    /// Ends all subscriptions.
+    pub fn unsubscribe_all(&mut self, channels: &Channels) {
+        let subscriptions = std::mem::take(&mut self.subscriptions);
+        for kind in SubscriptionKind::ALL {
+            subscriptions.of(kind).iter().for_each(|name| channels.unsubscribe(kind, name, &self.info));
+        }
+        self.share_subscription_counts();
+    }
+
+    /// Switches the protocol (HELLO), and shows that to other tasks.
+    pub fn set_protocol(&mut self, protocol: Protocol) {
+        self.protocol = protocol;
+        self.info.resp3.store(protocol == Protocol::Resp3, Ordering::Relaxed);
+    }
+}

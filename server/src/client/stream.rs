@@ -1,0 +1,85 @@
+//! The two directions of a client's connection, for its session: a socket, or a channel from the member of
+//! the replica set that has the socket.
+
+use std::future::poll_fn;
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, ReadBuf};
+
+use super::forwarding::channel::Channel;
+use crate::platform::{OwnedReadHalf, OwnedWriteHalf};
+
+/// What the client sends.
+pub enum FromClient {
+    /// It is connected to this node.
+    Socket(OwnedReadHalf),
+    /// Another member forwards it.
+    Forwarded(Rc<Channel>),
+}
+
+impl AsyncRead for FromClient {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Socket(half) => Pin::new(half).poll_read(context, buffer),
+            Self::Forwarded(channel) => {
+                ready!(channel.poll_received(context));
+                let taken = channel.take(|bytes| {
+                    let count = bytes.len().min(buffer.remaining());
+                    buffer.put_slice(&bytes[..count]);
+                    Ok(count)
+                });
+                Poll::Ready(taken.map(drop))
+            }
+        }
+    }
+}
+
+/// What the client gets.
+pub enum ToClient {
+    /// It is connected to this node.
+    Socket(OwnedWriteHalf),
+    /// Another member forwards it.
+    Forwarded(Rc<Channel>),
+}
+
+impl ToClient {
+    /// Writes as much as the connection takes now. After `WouldBlock` the next call must begin with the same
+    /// bytes.
+    ///
+    /// # Errors
+    /// `WouldBlock` when the connection takes nothing now. Any other error means that it has failed.
+    #[inline]
+    pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Self::Socket(half) => half.try_write(bytes),
+            Self::Forwarded(channel) => channel.try_write(bytes),
+        }
+    }
+
+    /// The socket, if bytes can be written to it as they are.
+    pub fn socket(&self) -> Option<BorrowedFd<'_>> {
+        match self {
+            Self::Socket(half) => half.socket(),
+            Self::Forwarded(_) => None,
+        }
+    }
+
+    /// Waits until it is worthwhile to write again.
+    ///
+    /// # Errors
+    /// When the connection has failed.
+    pub async fn writable(&self) -> io::Result<()> {
+        match self {
+            Self::Socket(half) => half.writable().await,
+            Self::Forwarded(channel) => poll_fn(|context| channel.poll_credit(context).map(|_| Ok(()))).await,
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! What replication and the cluster's core take from the configuration: settings that can change while the
+//! node runs, and secrets.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use holdfast_cluster::Settings;
+use holdfast_cluster::registry::change::{NodeAddress, SetMember};
+use holdfast_net::wire::secrets::{JoinPassword, Secrets};
+use holdfast_replication::Announced;
+
+use crate::acl::{Users, hash_of};
+use crate::config::{BUS_PORT_OFFSET, Config, SharedConfig, WriteAck, host_and_port};
+use crate::platform::sabotage::{self, Switch};
+
+/// As `cluster-secret-previous`: there was no secret.
+const NO_SECRET: &str = "none";
+
+/// The address from which this node connects to others. They tell a node from its copy by that address, so a
+/// cluster node that listens on a single one uses it.
+pub fn source_address(config: &Config) -> Option<IpAddr> {
+    let listens_on = match &config.bind[..] {
+        [only] if config.cluster_enabled => only.parse().ok().filter(|ip: &IpAddr| !ip.is_unspecified()),
+        _ => None,
+    };
+    config.bind_source_addr.or(listens_on)
+}
+
+/// What a cluster node whose bus has this port tells others about itself.
+pub fn announced(config: &Config, bus_port: u16) -> Announced {
+    let or_own = |announced: u16, own: u16| if announced == 0 { own } else { announced };
+    let seeds = config.cluster_seeds.iter().filter_map(|seed| host_and_port(seed));
+    Announced {
+        address: NodeAddress {
+            ip: config.cluster_announce_ip.clone(),
+            hostname: config.cluster_announce_hostname.clone(),
+            port: match config.announces_tls() {
+                true => or_own(config.cluster_announce_tls_port, config.tls_port),
+                false => or_own(config.cluster_announce_port, config.port),
+            },
+            bus_port: or_own(config.cluster_announce_bus_port, bus_port),
+            replica_set: config.is_replica_set().then(|| SetMember {
+                name: config.replica_set.clone(),
+                service_port: config.service_port,
+                sentinel_port: config.sentinel_port,
+                is_witness: config.witness && !sabotage::is_on(Switch::WitnessUnmarked),
+            }),
+        },
+        no_failover: config.is_never_promoted(),
+        seeds: seeds
+            .map(|(host, port)| {
+                (host.to_owned(), port.map_or(bus_port, |port| port.saturating_add(BUS_PORT_OFFSET)))
+            })
+            .collect(),
+    }
+}
+
+/// The settings of the cluster's core.
+pub fn core_settings(config: &Config) -> Settings {
+    Settings {
+        node_timeout_ms: config.cluster_node_timeout,
+        lease_ms: config.cluster_lease_time,
+        require_full_coverage: config.cluster_require_full_coverage,
+        replica_validity_factor: config.cluster_replica_validity_factor,
+        write_ack: match config.write_ack {
+            WriteAck::Local => holdfast_cluster::WriteAck::Local,
+            WriteAck::InSync => holdfast_cluster::WriteAck::InSync,
+        },
+        replica_lag_max_ms: config.replica_lag_max,
+        keeps_last_copy: !sabotage::is_on(Switch::LastCopyLeaves),
+        compares_logs: ![
+            Switch::BootIdIgnored,
+            Switch::IncarnationIgnored,
+            Switch::IncompleteCopyTrusted,
+            Switch::OlderLogLeads,
+        ]
+        .into_iter()
+        .any(sabotage::is_on),
+        rebalance_masters: config.cluster_rebalance_masters,
+        rebalance_slots_after_ms: config
+            .cluster_rebalance_slots
+            .then(|| config.cluster_rebalance_slots_delay.saturating_mul(1000)),
+        migration_barrier: config.cluster_allow_replica_migration.then(|| {
+            match sabotage::is_on(Switch::BarrierIgnored) {
+                true => 0,
+                false => usize::try_from(config.cluster_migration_barrier).unwrap_or(usize::MAX),
+            }
+        }),
+        unclean_failover: config.unclean_failover,
+    }
+}
+
+/// The secrets with which cluster nodes prove to each other that they belong together.
+pub fn bus_secrets(config: &SharedConfig, users: &Arc<Users>) -> Secrets {
+    let (snapshot, config, users) = (config.snapshot().clone(), config.shared(), users.clone());
+    let join_password: JoinPassword = Arc::new(move || join_password(&config.load(), &users));
+    let is_or_was_without =
+        snapshot.cluster_secret.is_empty() || snapshot.cluster_secret_previous == NO_SECRET;
+    Secrets { join_password: is_or_was_without.then_some(join_password), ..configured_secrets(&snapshot) }
+}
+
+/// `cluster-secret` and `cluster-secret-previous`.
+fn configured_secrets(config: &Config) -> Secrets {
+    let secret = |text: &String| (!text.is_empty()).then(|| text.as_bytes().to_vec());
+    let previous = secret(&config.cluster_secret_previous).filter(|it| it != NO_SECRET.as_bytes());
+    Secrets { current: secret(&config.cluster_secret), previous, join_password: None }
+}
+
+/// The password that lets a node join a cluster without `cluster-secret`. A node may do everything, so the
+/// password counts only while it gives a client all rights, too.
+fn join_password(config: &Config, users: &Users) -> Option<String> {
+    // Files from Redis have both. After `requirepass` was changed, the old password must not open the bus.
+    let password = if config.requirepass.is_empty() { &config.masterauth } else { &config.requirepass };
+    let user = users.table().default_user().clone();
+    (user.has_all_rights() && user.accepts(&hash_of(password.as_bytes()))).then(|| password.clone())
+}

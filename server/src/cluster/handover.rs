@@ -1,0 +1,208 @@
+//! A handover in a replica set that an operator asks for, on any member: FAILOVER and SENTINEL FAILOVER. It
+//! is only begun and awaited here. The master and its successor carry it out, as for CLUSTER FAILOVER.
+
+use std::fmt;
+
+use holdfast_cluster::election::handover::{HANDOVER_MS_MAX, handover_to_best_replica};
+use holdfast_cluster::gossip::view::{Health, NodeView, View};
+use holdfast_cluster::registry::change::{Change, Outcome};
+use holdfast_cluster::registry::shard_config::{Pending, ShardRegister};
+use holdfast_ids::{Epoch, NodeId, ShardId};
+use holdfast_replication::Handle;
+
+use super::route::route_of_set;
+use crate::platform;
+
+/// The outcome is awaited for this long. The members give a handover up in half of that time.
+const PATIENCE_MS: u64 = 2 * HANDOVER_MS_MAX;
+/// How long a refused proposal waits for the change that was in its way to reach this member.
+const VIEW_MS_MAX: u64 = 1000;
+
+/// Why the master has not changed, as far as this member knows. Displays as the error reply of FAILOVER.
+#[derive(Debug, PartialEq, Eq)]
+pub enum HandoverError {
+    /// The replica set has no master yet.
+    NotFormed,
+    /// Another handover is under way.
+    UnderWay,
+    /// An election is under way. It lasts for as long as no member with all writes answers.
+    Electing,
+    /// No handover is under way that could be aborted.
+    NoneUnderWay,
+    /// The master does not answer this member.
+    MasterSilent,
+    /// The named address is not that of a replica.
+    NotAReplica,
+    /// No replica can take over, or the named one cannot.
+    NoSuccessor,
+    /// It was aborted, or an election has replaced it.
+    GivenUp,
+    /// It was aborted at the caller's timeout.
+    TimedOut,
+    /// Its outcome has not arrived in time.
+    Undecided,
+    /// The metadata group has not made the change; with the error reply.
+    NotMade(String),
+}
+
+impl fmt::Display for HandoverError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NotFormed => {
+                "ERR this replica set has no master yet: form it with `holdfast cluster create`"
+            }
+            Self::UnderWay => "ERR FAILOVER already in progress.",
+            Self::Electing => {
+                "ERR there is no master that could hand over: an election is under way. If it does not end, `holdfast status` shows why"
+            }
+            Self::NoneUnderWay => "ERR No failover in progress.",
+            Self::MasterSilent => {
+                "ERR the master does not answer, so it cannot hand over. An election replaces it"
+            }
+            Self::NotAReplica => "ERR FAILOVER target HOST and PORT is not a replica.",
+            Self::NoSuccessor => "ERR no such replica can take over now: `holdfast status` shows why",
+            Self::GivenUp => "ERR the handover was given up before the replica had taken over. Try again",
+            Self::TimedOut => "ERR the replica has not taken over within the TIMEOUT. The master goes on",
+            Self::Undecided => {
+                "ERR the handover has not ended yet: `holdfast status` shows who does not answer"
+            }
+            Self::NotMade(text) => text,
+        })
+    }
+}
+
+impl HandoverError {
+    /// The error reply of SENTINEL FAILOVER. Tools for Sentinels know two of them by their code.
+    pub fn for_sentinel(&self) -> String {
+        match self {
+            Self::UnderWay | Self::Electing => "INPROG a handover or an election is under way".to_owned(),
+            Self::NoSuccessor => {
+                "NOGOODSLAVE no replica can take over now: `holdfast status` shows why".to_owned()
+            }
+            _ => self.to_string().replacen("CLUSTERDOWN ", "MASTERDOWN ", 1),
+        }
+    }
+}
+
+fn register_of_set(view: &View) -> Result<(ShardId, &ShardRegister), HandoverError> {
+    let shard = route_of_set(&view.routes).ok_or(HandoverError::NotFormed)?.shard;
+    Ok((shard, view.registry.shards.get(&shard).ok_or(HandoverError::NotFormed)?))
+}
+
+/// Whether the member announces this host, and this port as its own or as its service port.
+fn is_at(node: &NodeView, (host, port): &(String, u16)) -> bool {
+    let address = &node.record.address;
+    let service_port = address.replica_set.as_ref().map(|member| member.service_port);
+    [&address.ip, &address.hostname].into_iter().any(|known| known.eq_ignore_ascii_case(host))
+        && (address.port == *port || service_port == Some(*port))
+}
+
+/// The change that begins a handover to the replica at `target`, or else to the best one.
+fn beginning(view: &View, target: Option<&(String, u16)>) -> Result<Change, HandoverError> {
+    let (_, register) = register_of_set(view)?;
+    let answering = |id| view.node(id).filter(|node| node.liveness.health == Health::Fine);
+    let is_meant = |node: &&NodeView| target.is_none_or(|target| is_at(node, target));
+    match register.pending {
+        Some(Pending::Handover { .. }) => return Err(HandoverError::UnderWay),
+        Some(Pending::Election { .. }) => return Err(HandoverError::Electing),
+        None => {}
+    }
+    if answering(register.master).is_none() {
+        return Err(HandoverError::MasterSilent);
+    }
+    if target.is_some() && !view.replicas_of(register.master).any(|node| is_meant(&node)) {
+        return Err(HandoverError::NotAReplica);
+    }
+    let positions = |id: NodeId| answering(id).filter(is_meant)?.liveness.positions;
+    handover_to_best_replica(&view.registry, register.master, positions)
+        .map_err(|_| HandoverError::NoSuccessor)
+}
+
+/// Hands the master's role over to the replica at `target`, or else to the best one. Returns when that one is
+/// master. After `timeout_ms` the handover is aborted.
+///
+/// # Errors
+/// When the handover cannot begin, or does not end with a new master.
+pub async fn hand_over(
+    cluster: &Handle,
+    target: Option<(String, u16)>,
+    timeout_ms: Option<u64>,
+) -> Result<(), HandoverError> {
+    let (epoch, to) = begin(cluster, target.as_ref()).await?;
+    if let Some(timeout_ms) = timeout_ms.filter(|ms| *ms < PATIENCE_MS) {
+        if let Some(outcome) = platform::within_ms(timeout_ms, outcome(cluster, epoch, to)).await {
+            return outcome;
+        }
+        // If this fails, the promotion may have come first. The registry will show that.
+        if abort(cluster, Some(epoch)).await.is_ok() {
+            return Err(HandoverError::TimedOut);
+        }
+    }
+    platform::within_ms(PATIENCE_MS, outcome(cluster, epoch, to))
+        .await
+        .unwrap_or(Err(HandoverError::Undecided))
+}
+
+/// Returns the handover's epoch and its successor. A proposal is refused if the in-sync set has changed since
+/// this member's view. It is made once more then, unless another master leads.
+async fn begin(cluster: &Handle, target: Option<&(String, u16)>) -> Result<(Epoch, NodeId), HandoverError> {
+    let propose = async |view: &View| {
+        let change = beginning(view, target)?;
+        let Change::BeginHandover { to, .. } = change else {
+            unreachable!("`beginning` makes no other change")
+        };
+        match cluster.propose(change).await.map_err(HandoverError::NotMade)? {
+            Outcome::Epoch(epoch) => Ok((epoch, to)),
+            _ => Err(HandoverError::Undecided),
+        }
+    };
+    let (mut changes, view) = (cluster.view_changes(), cluster.view());
+    let refusal = match propose(&view).await {
+        Err(refusal @ HandoverError::NotMade(_)) => refusal,
+        outcome => return outcome,
+    };
+    let (_, known) = register_of_set(&view)?;
+    let newer_view = async {
+        loop {
+            let view = cluster.view();
+            let (_, register) = register_of_set(&view).ok()?;
+            if register.expected() != known.expected() {
+                return (register.epoch == known.epoch).then(|| view.clone());
+            }
+            changes.changed().await.ok()?;
+        }
+    };
+    match platform::within_ms(VIEW_MS_MAX, newer_view).await.flatten() {
+        Some(view) => propose(&view).await,
+        None => Err(refusal),
+    }
+}
+
+/// Waits until this member's registry shows how the handover of this epoch has ended.
+async fn outcome(cluster: &Handle, epoch: Epoch, to: NodeId) -> Result<(), HandoverError> {
+    let mut changes = cluster.view_changes();
+    loop {
+        let view = cluster.view();
+        let (_, register) = register_of_set(&view)?;
+        if view.registry.current_epoch >= epoch && register.pending != Some(Pending::Handover { epoch, to }) {
+            return if register.master == to { Ok(()) } else { Err(HandoverError::GivenUp) };
+        }
+        changes.changed().await.map_err(|_| HandoverError::Undecided)?;
+    }
+}
+
+/// Aborts the handover that is under way; with `only`, just the one of that epoch. The master goes on.
+///
+/// # Errors
+/// When there is no such handover, or it has ended first.
+pub async fn abort(cluster: &Handle, only: Option<Epoch>) -> Result<(), HandoverError> {
+    let view = cluster.view();
+    let (shard, register) = register_of_set(&view)?;
+    match register.pending {
+        Some(Pending::Handover { epoch, .. }) if only.is_none_or(|only| only == epoch) => {
+            let change = Change::AbortHandover { shard, expected: register.expected() };
+            cluster.propose(change).await.map(drop).map_err(HandoverError::NotMade)
+        }
+        _ => Err(HandoverError::NoneUnderWay),
+    }
+}

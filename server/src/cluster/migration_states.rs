@@ -1,0 +1,114 @@
+//! Slots that are marked as moving to or from another node (CLUSTER SETSLOT … MIGRATING, IMPORTING), as
+//! `redis-cli --cluster reshard` marks them. A mark moves nothing and changes nothing for clients. It tells
+//! MIGRATE where to move the slot, and CLUSTER NODES shows it. Also the moves that CLUSTER NODES waits for.
+
+use std::collections::BTreeMap;
+
+use holdfast_cluster::gossip::view::{Owner, View};
+use holdfast_ids::{NodeId, ShardId, SlotId};
+use parking_lot::Mutex;
+
+/// CLUSTER NODES waits for a move until this long after it was answered.
+const EXPECTED_MS: u64 = 5000;
+
+/// The mark of a slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mark {
+    /// The slot is to come from that node.
+    Importing(NodeId),
+    /// The slot is to go to that node.
+    Migrating(NodeId),
+}
+
+impl Mark {
+    /// As CLUSTER NODES shows it: `[93->-id]`, `[77-<-id]`.
+    pub fn as_shown(self, slot: SlotId) -> String {
+        match self {
+            Self::Migrating(to) => format!("[{slot}->-{to}]"),
+            Self::Importing(from) => format!("[{slot}-<-{from}]"),
+        }
+    }
+}
+
+/// A mark that a client has set.
+#[derive(Clone, Copy, Debug)]
+pub struct Marked {
+    /// The mark.
+    pub mark: Mark,
+    /// How often in a row that client's connection has set this mark, this time included.
+    pub position: u64,
+}
+
+impl Marked {
+    /// The mark of a client whose last one was `last`.
+    pub fn after(last: Option<Self>, mark: Mark) -> Self {
+        Self { mark, position: last.filter(|last| last.mark == mark).map_or(1, |last| last.position + 1) }
+    }
+}
+
+/// A move that this node has answered with OK.
+#[derive(Clone, Copy)]
+pub struct ExpectedMove {
+    slot: SlotId,
+    from: ShardId,
+    until_ms: u64,
+}
+
+impl ExpectedMove {
+    /// Whether the view does not show the move yet, and it is still worth waiting.
+    pub fn is_awaited(&self, view: &View, now_ms: u64) -> bool {
+        now_ms < self.until_ms && view.registry.slots.owner(self.slot) == Some(self.from)
+    }
+}
+
+/// The marks of this node. They are lost when its process ends.
+#[derive(Default)]
+pub struct SlotMarks {
+    marks: Mutex<BTreeMap<SlotId, Marked>>,
+    expected: Mutex<BTreeMap<SlotId, ExpectedMove>>,
+}
+
+impl SlotMarks {
+    /// Sets a slot's mark.
+    pub fn mark(&self, slot: SlotId, marked: Marked) {
+        self.marks.lock().insert(slot, marked);
+    }
+
+    /// A slot's mark.
+    pub fn of(&self, slot: SlotId) -> Option<Marked> {
+        self.marks.lock().get(&slot).copied()
+    }
+
+    /// Removes a slot's mark, and returns it.
+    pub fn take(&self, slot: SlotId) -> Option<Marked> {
+        self.marks.lock().remove(&slot)
+    }
+
+    /// All marks.
+    pub fn all(&self) -> BTreeMap<SlotId, Mark> {
+        self.marks.lock().iter().map(|(slot, marked)| (*slot, marked.mark)).collect()
+    }
+
+    /// Notes that a client was told that the slot leaves the shard `from`. Times are of the monotonic clock.
+    pub fn expect_move(&self, slot: SlotId, from: ShardId, now_ms: u64) {
+        self.expected.lock().insert(slot, ExpectedMove { slot, from, until_ms: now_ms + EXPECTED_MS });
+    }
+
+    /// Those moves of [`Self::expect_move`] that are still awaited.
+    pub fn expected_moves(&self, view: &View, now_ms: u64) -> Vec<ExpectedMove> {
+        self.expected.lock().values().filter(|one| one.is_awaited(view, now_ms)).copied().collect()
+    }
+
+    /// Removes marks that have come true or no longer can, so that a slot that comes back later has no mark.
+    /// A master that has become a replica loses all: they would stop every reshard, and it refuses SETSLOT.
+    pub fn remove_outdated(&self, view: &View, now_ms: u64) {
+        let is_mine = |slot| matches!(view.owner(slot), Owner::Me(_));
+        let is_replica = view.myself().is_some_and(|me| me.replica_of.is_some());
+        self.marks.lock().retain(|&slot, marked| match marked.mark {
+            _ if is_replica => false,
+            Mark::Migrating(_) => is_mine(slot),
+            Mark::Importing(_) => !is_mine(slot),
+        });
+        self.expected.lock().retain(|_, one| one.is_awaited(view, now_ms));
+    }
+}

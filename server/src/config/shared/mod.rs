@@ -1,0 +1,280 @@
+//! The configuration at run time: what the workers read, and CONFIG GET, SET and REWRITE.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fmt, io};
+
+use arc_swap::{ArcSwap, Cache, Guard};
+use holdfast_protocol::glob;
+use parking_lot::Mutex;
+
+use super::directives::{DIRECTIVES, Directive, Secrecy, Status, find, is_user, stand_in};
+use super::file::{ConfigError, ConfigErrors, Line, Source, lines};
+use super::rewrite;
+use super::settings::Config;
+use super::values::Values;
+use crate::platform;
+
+/// The node's configuration. Reading takes no lock.
+#[derive(Debug)]
+pub struct SharedConfig {
+    current: Arc<ArcSwap<Config>>,
+    values: Mutex<Values>,
+    /// What the node was started with.
+    first: Values,
+    file: Option<PathBuf>,
+    not_needed: Vec<String>,
+    user_lines: Vec<Line>,
+}
+
+/// What a client of CONFIG GET or SET may do, beyond running the command.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    /// Its user may run ACL SETUSER, so a password gives it nothing that it could not have.
+    pub manages_users: bool,
+    /// `enable-protected-configs` allows its address, and this node can rely on its users.
+    pub may_set_protected: bool,
+}
+
+impl Caller {
+    /// A client without restrictions.
+    #[cfg(test)]
+    pub const ADMINISTRATOR: Self = Self { manages_users: true, may_set_protected: true };
+
+    fn may_see(self, directive: &Directive) -> bool {
+        directive.secrecy == Secrecy::Public || directive.secrecy == Secrecy::Password && self.manages_users
+    }
+}
+
+const PROTECTED: &str = "can't set protected config. With enable-protected-configs local, connect to 127.0.0.1 on the node's \
+    machine, while it reaches its cluster. Otherwise change the configuration file, and restart the node";
+
+/// Why CONFIG SET has changed nothing, in Redis's words.
+#[derive(Debug, PartialEq, Eq)]
+pub enum SetError {
+    /// No directive of this name.
+    Unknown(String),
+    /// The directive does not accept the value.
+    Refused {
+        /// The name that the client has used.
+        name: String,
+        /// What is wrong.
+        why: String,
+    },
+}
+
+impl fmt::Display for SetError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unknown(name) => {
+                write!(f, "ERR Unknown option or number of arguments for CONFIG SET - '{name}'")
+            }
+            Self::Refused { name, why } => {
+                write!(f, "ERR CONFIG SET failed (possibly related to argument '{name}') - {why}")
+            }
+        }
+    }
+}
+
+impl std::error::Error for SetError {}
+
+impl SharedConfig {
+    /// Reads a configuration. The lines of the source override the defaults, and the options override both.
+    ///
+    /// # Errors
+    /// All lines that cannot be used.
+    pub fn load(source: Option<&Source>, options: &[Line]) -> Result<Self, ConfigErrors> {
+        let mut values = Values::default();
+        let mut not_needed: Vec<String> = Vec::new();
+        let mut errors = Vec::new();
+        let mut user_lines = Vec::new();
+        let lines = source.map(lines).unwrap_or_default();
+        for line in lines.into_iter().chain(options.iter().cloned().map(Ok)) {
+            if let Ok(line) = &line
+                && is_user(&line.words[0])
+            {
+                user_lines.push(line.clone());
+                continue;
+            }
+            let read = line.and_then(|line| match values.add_line(&line.words) {
+                Ok(directive) => Ok((line, directive)),
+                Err(problem) => Err(ConfigError { text: line.text(), origin: line.origin, problem }),
+            });
+            let (line, directive) = match read {
+                Ok(read) => read,
+                Err(error) => {
+                    errors.push(error);
+                    continue;
+                }
+            };
+            if let Some(value) = stand_in(&line.words) {
+                not_needed.push(format!("{}: '{}' is taken as '{value}'", line.origin, line.text()));
+            }
+            if let Status::NotNeeded(why) = directive.status {
+                let note = format!("'{}' is accepted and has no effect: {why}", directive.name);
+                if !not_needed.iter().any(|known| known.ends_with(&note)) {
+                    not_needed.push(format!("{}: {note}", line.origin));
+                }
+            }
+        }
+        if !errors.is_empty() {
+            return Err(ConfigErrors(errors));
+        }
+        let file = match source {
+            Some(Source::File(path)) => Some(platform::absolute(path)),
+            _ => None,
+        };
+        Ok(Self {
+            current: Arc::new(ArcSwap::from_pointee(values.config())),
+            first: values.clone(),
+            values: Mutex::new(values),
+            file,
+            not_needed,
+            user_lines,
+        })
+    }
+
+    /// The newest configuration.
+    pub fn snapshot(&self) -> Guard<Arc<Config>> {
+        self.current.load()
+    }
+
+    /// The configuration for code that reads it with every command: `load` gives the newest one, and only
+    /// checks whether there is a newer one.
+    pub fn cached(&self) -> Cache<Arc<ArcSwap<Config>>, Arc<Config>> {
+        Cache::new(self.current.clone())
+    }
+
+    /// The newest configuration, for code that does not have the node. `load` returns it.
+    pub fn shared(&self) -> Arc<ArcSwap<Config>> {
+        self.current.clone()
+    }
+
+    /// The file that the configuration was read from, if there is one.
+    pub fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
+    }
+
+    /// One line for each given directive that holdfast does not need. They are logged at the start.
+    pub fn not_needed(&self) -> &[String] {
+        &self.not_needed
+    }
+
+    /// The lines that describe users. They are not checked yet.
+    pub fn user_lines(&self) -> &[Line] {
+        &self.user_lines
+    }
+
+    /// Longest argument of a request, bytes.
+    pub fn proto_max_bulk_len(&self) -> usize {
+        self.snapshot().proto_max_bulk_len
+    }
+
+    /// How many good replicas there must be, or writes are refused.
+    pub fn min_replicas_to_write(&self) -> usize {
+        self.snapshot().min_replicas_to_write
+    }
+
+    /// The lines of all directives that differ from their defaults, without secrets.
+    pub fn public_lines(&self) -> Vec<String> {
+        self.values.lock().lines_that_differ(&Values::default())
+    }
+
+    /// CONFIG GET: all names that match one of the patterns, older names included, with their values.
+    /// Secrets that the caller may not see are left out.
+    pub fn get(&self, patterns: &[&[u8]], caller: Caller) -> Vec<(&'static str, String)> {
+        let values = self.values.lock();
+        let fits =
+            |name: &str| patterns.iter().any(|pattern| glob::matches_ignoring_case(pattern, name.as_bytes()));
+        let names = DIRECTIVES.iter().enumerate().flat_map(|(index, directive)| {
+            [Some(directive.name), directive.alias].into_iter().flatten().map(move |name| (index, name))
+        });
+        names
+            .filter(|&(index, name)| fits(name) && caller.may_see(&DIRECTIVES[index]))
+            .map(|(index, name)| (name, values.text(index).to_owned()))
+            .collect()
+    }
+
+    /// CONFIG SET: sets all pairs or none. A directive that cannot change at run time may be set to the value
+    /// that it has, so that a client can set a whole configuration without knowing which directives these
+    /// are. Returns the names of the directives that have changed. The caller must apply those that are not
+    /// read from [`Self::snapshot`] at every use.
+    ///
+    /// # Errors
+    /// The first pair that cannot be set. Nothing has changed then.
+    pub fn set(&self, pairs: &[(&[u8], &[u8])], caller: Caller) -> Result<Vec<&'static str>, SetError> {
+        let mut values = self.values.lock();
+        let mut next = values.clone();
+        let mut seen: Vec<usize> = Vec::new();
+        let mut changed = Vec::new();
+        for &(name, text) in pairs {
+            let name = String::from_utf8_lossy(name).into_owned();
+            let refused = |why: &str| SetError::Refused { name: name.clone(), why: why.to_owned() };
+            let Some(index) = find(&name) else { return Err(SetError::Unknown(name)) };
+            if seen.contains(&index) {
+                return Err(refused("duplicate parameter"));
+            }
+            seen.push(index);
+            // Also if the value is the present one: an OK would confirm a guess.
+            if !caller.may_see(&DIRECTIVES[index]) {
+                return Err(refused(match DIRECTIVES[index].secrecy {
+                    Secrecy::Hidden => "can't set immutable config",
+                    _ => "only a user who may run ACL SETUSER can set a password",
+                }));
+            }
+            let text = str::from_utf8(text).map_err(|_| refused("argument must be UTF-8"))?;
+            let set = next.set(&name, text);
+            if !DIRECTIVES[index].changes_at_run_time && !matches!(set, Ok((_, false))) {
+                return Err(refused("can't set immutable config"));
+            }
+            let (directive, is_other) = set.map_err(|why| refused(&why))?;
+            if is_other && directive.is_protected && !caller.may_set_protected {
+                return Err(refused(PROTECTED));
+            }
+            if is_other {
+                changed.push(directive.name);
+            }
+        }
+        self.current.store(Arc::new(next.config()));
+        *values = next;
+        Ok(changed)
+    }
+
+    /// CONFIG REWRITE: puts the present values into the file, and the lines of `users` unless there is an
+    /// `aclfile`. If the machine stops meanwhile, either the old or the new file is there.
+    ///
+    /// # Errors
+    /// When there is no file, or when it cannot be written: then the error names the lines that a person has
+    /// to change.
+    pub fn rewrite(&self, users: &str) -> io::Result<()> {
+        let Some(path) = self.file() else {
+            return Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                "The server is running without a config file",
+            ));
+        };
+        let values = self.values.lock();
+        let old = match platform::read_file(path) {
+            Ok(old) => old,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            Err(error) => return Err(error),
+        };
+        let users = if self.snapshot().aclfile.is_empty() { users } else { "" };
+        let new = rewrite::rewritten(&old, &values, users);
+        let replace =
+            if rewrite::has_secret(&new) { platform::replace_secret_file } else { platform::replace_file };
+        replace(path, &new).map_err(|error| {
+            let what = match values.lines_that_differ(&self.first) {
+                lines if lines.is_empty() => "no value has changed since this node was started".to_owned(),
+                lines => format!("change it by hand, so that it says: {}", lines.join("; ")),
+            };
+            io::Error::new(
+                error.kind(),
+                format!("{error}: this node cannot write {}; {what}", path.display()),
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

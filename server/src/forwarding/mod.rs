@@ -1,8 +1,0 @@
-//! Clients' connections between two members of a replica set. The member that a client is connected to
-//! *forwards* the connection, and the master *hosts* its session. All connections of one worker share one
-//! link, on which each has a channel. `service/` uses this. Modules in layer order, lowest first.
-
-/// FORMAT: the messages on a link.
-pub mod messages;
-/// One client's bytes on a link, with flow control.
-pub mod channel;

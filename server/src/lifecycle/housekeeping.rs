@@ -1,0 +1,291 @@
+//! Background work of the node: deletes expired keys, measures memory and rates, closes idle clients, looks
+//! for damage on disk, and takes checkpoints when the log has grown.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_storage::checkpoint::pass::PassError;
+use holdfast_storage::keyspace::ExpiredFields;
+use holdfast_storage::mutation::{DeleteReason, Mutation};
+use holdfast_storage::repair::sources::no_source;
+use holdfast_storage::slots::{Scratch, expiry};
+use smallvec::SmallVec;
+use tokio::sync::mpsc::UnboundedReceiver;
+
+use crate::client::client_memory;
+use crate::client::key_events::Recorder;
+use crate::cluster::route;
+use crate::config::MaxmemoryPolicy;
+use crate::node::Node;
+use crate::node::user_changes::FollowedUsers;
+use crate::request::eviction;
+use crate::{blocking, platform};
+
+/// Time between two searches for expired keys (Redis: 10 Hz).
+const EXPIRY_PERIOD_MS: u64 = 100;
+/// How much of a period the search may take (Redis: 25 %).
+const EXPIRY_BUDGET_US: u64 = 25_000;
+/// How often `scrub-rate` is checked while there is nothing to do.
+const SCRUB_PERIOD_MS: u64 = 1000;
+/// Pause after a pass of the scrub through all log and images.
+const SCRUB_PAUSE_MS: u64 = 10_000;
+/// Keys deleted under one lock of their slot. Then others get the lock.
+const EXPIRY_BATCH: usize = 32;
+/// Reading the clocks costs more than looking at a slot in which nothing is due.
+const SLOTS_PER_CLOCK_READ: u16 = 64;
+/// Fields of hashes deleted under one lock of their slot.
+const FIELD_BATCH: usize = 256;
+
+/// Deletes expired keys of all slots in turn, for a limited share of the time. Runs on a thread of its own,
+/// which also notices users that other nodes have changed.
+pub async fn expire_keys(node: Arc<Node>) {
+    let mut scratch = Scratch::default();
+    let mut next = 0;
+    let mut due = Vec::new();
+    let mut followed = FollowedUsers::default();
+    loop {
+        platform::sleep_ms(EXPIRY_PERIOD_MS).await;
+        followed.follow(&node).await;
+        if node.active_expiry() && node.store.slots().has_volatile() {
+            let began_us = platform::monotonic_us();
+            next = expire_for_a_while(&node, &mut scratch, next, &mut due);
+            let took_us = platform::monotonic_us().saturating_sub(began_us);
+            node.stats.expiry_us.add(took_us);
+            node.stats.expiry_time_outs.add((took_us > EXPIRY_BUDGET_US).into());
+            node.latency.add_if_slow("expire-cycle", took_us / 1000);
+        }
+    }
+}
+
+/// Goes through the slots from `first` on until all were seen or the time is used up. Returns the slot to go
+/// on with.
+fn expire_for_a_while(node: &Node, scratch: &mut Scratch, first: u16, due: &mut Vec<Box<[u8]>>) -> u16 {
+    let deadline_us = platform::monotonic_us() + EXPIRY_BUDGET_US;
+    let events = Recorder::new(&node.config.snapshot());
+    let mut newest_lsn = None;
+    let (mut slot, mut now_ms) = (first, 0);
+    'slots: for seen in 0..holdfast_ids::SLOT_COUNT {
+        if seen.is_multiple_of(SLOTS_PER_CLOCK_READ) {
+            if platform::monotonic_us() > deadline_us {
+                break;
+            }
+            now_ms = platform::wall_clock_ms();
+        }
+        let id = SlotId::new(slot).expect("slots wrap around below their count");
+        slot = (slot + 1) % holdfast_ids::SLOT_COUNT;
+        let mut due_in: SmallVec<[DatabaseId; 1]> =
+            node.store.slots().with(id, |slot| expiry::due_databases(slot, now_ms).collect());
+        while let Some(&database) = due_in.last() {
+            let now_ms = platform::wall_clock_ms();
+            let mut data = node.store.lock(&[id], now_ms, scratch);
+            if !data.may_change() {
+                return slot;
+            }
+            if let Some(events) = &events {
+                data.set_listener(events);
+            }
+            due.clear();
+            data.select(database);
+            data.take_expired(id, EXPIRY_BATCH, due);
+            for key in due.iter() {
+                data.mutate(&Mutation::Delete { key: (&**key).into(), reason: DeleteReason::Expired });
+            }
+            node.stats.expired_keys.add(due.len() as u64);
+            let mut due_fields = Vec::new();
+            data.take_expired_fields(id, FIELD_BATCH, &mut due_fields);
+            for expired in &due_fields {
+                match expired {
+                    ExpiredFields::Hash { key, fields } => {
+                        data.expire_fields(key, fields.iter().map(|field| &**field));
+                    }
+                    ExpiredFields::Stream { key, count } => {
+                        data.mutate(&Mutation::IdempotencyExpired { key: (&**key).into(), count: *count });
+                    }
+                }
+            }
+            let is_more_due = data.visit(id, |keys| keys.is_due(now_ms));
+            // A client that is blocked in XREADGROUP is notified when its stream has expired.
+            match blocking::commit_and_serve(node, data, events.as_ref()) {
+                Ok(lsn) => newest_lsn = newest_lsn.max(Some(lsn)),
+                // The log keeps the error. Every command that writes is answered with it.
+                Err(_) => return slot,
+            }
+            if !is_more_due {
+                due_in.pop();
+            }
+            if platform::monotonic_us() > deadline_us {
+                // The other slots get their turn before this one goes on.
+                break 'slots;
+            }
+        }
+    }
+    if let Some(lsn) = newest_lsn
+        && let Err(error) = node.store.log().write_up_to(lsn)
+    {
+        tracing::warn!(%error, "expired keys are deleted in memory; their records wait for the log");
+    }
+    slot
+}
+
+/// Once a second: measures memory and rates, closes idle clients, and starts a checkpoint when one is due.
+pub async fn once_a_second(node: Arc<Node>) {
+    let mut sampled_ms = platform::monotonic_ms();
+    loop {
+        platform::sleep_ms(1000).await;
+        node.scripts.interrupt_late();
+        assert!(
+            !node.scripts.is_stuck(platform::ThreadId::processor_ms),
+            "a script still runs half a minute after it had to end, and cannot be interrupted: this node ends its process, so that a replica can take over"
+        );
+        let now_ms = platform::monotonic_ms();
+        sample(&node, now_ms - std::mem::replace(&mut sampled_ms, now_ms));
+        node.hot_keys.end_if_due(now_ms);
+        keep_to_maxmemory(&node);
+        if let Some(cluster) = &node.cluster {
+            let view = cluster.view();
+            node.slot_marks.remove_outdated(&view, platform::monotonic_ms());
+            node.slot_costs.reset(|slot| !route::is_of_own_shard(&view, slot));
+        }
+        node.followers.keep_log(&node.store, node.config.snapshot().wal_retain_size);
+        close_idle_clients(&node);
+        for client in node.clients.close_late_logins(node.config.snapshot().login_timeout * 1000, now_ms) {
+            node.refused_logins.add(client.address, "", "none came within login-timeout", now_ms);
+        }
+        node.refused_logins.sum_up(now_ms);
+        node.refused_commands.sum_up(now_ms);
+        close_slow_readers(&node, platform::wall_clock_ms());
+        client_memory::keep_all_to_limit(&node.clients, &node.config.snapshot());
+        if node.store.checkpoint_is_due() {
+            node.checkpoint_in_background("checkpoint-log-size");
+        }
+    }
+}
+
+/// Measures memory and rates, `elapsed_ms` after the last time.
+fn sample(node: &Node, elapsed_ms: u64) {
+    let (stats, rates) = (&node.stats, &node.stats.rates);
+    node.note_sample(client_memory::of_all(&node.clients));
+    stats.sample_over_memory(node.is_over_memory(&node.config.snapshot()), elapsed_ms);
+    rates.commands.sample(stats.commands.get(), elapsed_ms);
+    stats.sample_durations(elapsed_ms);
+    rates.input.sample(stats.input_bytes.get(), elapsed_ms);
+    rates.output.sample(stats.output_bytes.get(), elapsed_ms);
+    if let Some(peers) = node.peers() {
+        rates.stream_input.sample(peers.stream_received_bytes(), elapsed_ms);
+        rates.stream_output.sample(peers.stream_sent_bytes(), elapsed_ms);
+    }
+}
+
+/// Evicts keys as `maxmemory-policy` says even while no client writes, because `maxmemory` may have been
+/// lowered.
+fn keep_to_maxmemory(node: &Node) {
+    const BUDGET_MS: u64 = 10;
+    let config = node.config.snapshot();
+    let began_ms = platform::monotonic_ms();
+    let (mut scratch, mut rng) = (Scratch::default(), platform::rng());
+    while node.is_over_memory(&config)
+        && !node.is_replica()
+        && config.maxmemory_policy != MaxmemoryPolicy::Noeviction
+        && platform::monotonic_ms().saturating_sub(began_ms) < BUDGET_MS
+    {
+        if !eviction::make_room(node, &config, 0, &mut scratch, &mut rng) {
+            return;
+        }
+    }
+}
+
+/// Reads log and images at `scrub-rate` to find damage, again and again.
+pub async fn scrub(node: Arc<Node>) {
+    let mut rest_ms = SCRUB_PERIOD_MS;
+    loop {
+        platform::sleep_ms(rest_ms).await;
+        let rate = node.config.snapshot().scrub_rate;
+        rest_ms = SCRUB_PERIOD_MS;
+        if rate == 0 {
+            continue;
+        }
+        let scrubbed = node.clone();
+        // A tenth of a second's worth, so that a change of the rate takes effect soon.
+        let step = move || {
+            let (store, max_bytes) = (&scrubbed.store, (rate / 10).max(1));
+            match scrubbed.peers() {
+                Some(peers) => peers.with_byte_source(|from| store.scrub(max_bytes, from)),
+                None => store.scrub(max_bytes, &mut no_source),
+            }
+        };
+        match platform::spawn_blocking(step).await {
+            Ok((bytes, pass_is_done)) => {
+                let cost_ms = bytes.saturating_mul(1000) / rate;
+                rest_ms = if pass_is_done { cost_ms + SCRUB_PAUSE_MS } else { cost_ms.max(1) };
+            }
+            Err(error) => tracing::error!(%error, "a step of the scrub failed; the scrub goes on"),
+        }
+    }
+}
+
+/// Disconnects clients whose unread output was above the soft `client-output-buffer-limit` for too long.
+fn close_slow_readers(node: &Node, now_ms: u64) {
+    let limits = node.config.snapshot().client_output_buffer_limit;
+    if limits.normal.soft_bytes == 0 && limits.pubsub.soft_bytes == 0 {
+        return;
+    }
+    for client in node.clients.all() {
+        let limit = if client.is_subscriber() { limits.pubsub } else { limits.normal };
+        let bytes = client.output_buffer_bytes.load(Relaxed) + client.mail.bytes();
+        if limit.soft_bytes == 0 || bytes <= limit.soft_bytes {
+            client.over_soft_limit_since_ms.store(0, Relaxed);
+            continue;
+        }
+        let since_ms = client.over_soft_limit_since_ms.load(Relaxed);
+        if since_ms == 0 {
+            client.over_soft_limit_since_ms.store(now_ms, Relaxed);
+        } else if now_ms.saturating_sub(since_ms) >= limit.soft_ms {
+            tracing::warn!(
+                client = %client.address,
+                bytes,
+                limit = limit.soft_bytes,
+                "closing a client whose unread replies stay above the soft client-output-buffer-limit"
+            );
+            client.kill_for_output();
+        }
+    }
+}
+
+fn close_idle_clients(node: &Node) {
+    let timeout_ms = node.config.snapshot().timeout * 1000;
+    if timeout_ms == 0 {
+        return;
+    }
+    let now_ms = platform::wall_clock_ms();
+    for client in node.clients.all() {
+        // A client that waits for an answer or for a master, or is subscribed, is not idle. Of a forwarded
+        // one only the master knows that.
+        let is_spared = client.is_waiting.load(Relaxed)
+            || client.is_forwarded.load(Relaxed)
+            || client.is_subscriber()
+            || client.is_between_masters();
+        if !is_spared && now_ms.saturating_sub(client.last_command_at_ms.load(Relaxed)) > timeout_ms {
+            client.kill();
+        }
+    }
+}
+
+/// Takes the checkpoints that were asked for, one at a time. All requests that come during a checkpoint lead
+/// to one more.
+pub async fn take_checkpoints(node: Arc<Node>, mut wanted: UnboundedReceiver<&'static str>) {
+    while let Some(reason) = wanted.recv().await {
+        while wanted.try_recv().is_ok() {}
+        let store = node.store.clone();
+        let error = match platform::spawn_blocking(move || store.checkpoint()).await {
+            Ok(Ok(_)) => continue,
+            Ok(Err(why)) if matches!(why, PassError::MasterChanges) || !node.store.is_complete() => {
+                tracing::info!(reason, %why, "no checkpoint now");
+                continue;
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(error) => error.to_string(),
+        };
+        tracing::error!(reason, %error, "the checkpoint failed; the log keeps everything, so nothing is lost");
+    }
+}

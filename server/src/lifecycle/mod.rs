@@ -1,0 +1,16 @@
+//! Starts and stops the node, and runs its threads and background tasks. Modules in layer order, lowest
+//! first.
+
+/// Runs a worker and its connections.
+pub(crate) mod worker_loop;
+/// Background work: expiry, checkpoints, the scrub, limits.
+pub(crate) mod housekeeping;
+/// Stops a node without costing its clients a write.
+pub(crate) mod graceful_stop;
+/// Notifies systemd.
+pub(crate) mod systemd;
+/// Starts and stops the node.
+pub mod start;
+/// A whole node in a simulated world.
+#[cfg(feature = "simulation")]
+pub mod simulation;

@@ -1,0 +1,480 @@
+//! Starts the node from the bottom up (configuration, log output, data, cluster, workers, ports), and stops
+//! it in the opposite order.
+
+use std::ffi::OsString;
+use std::io::Write;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use holdfast_ids::Zone;
+use holdfast_net::wire::certificates::Certificates;
+use holdfast_net::wire::frame::FrameKind;
+use holdfast_net::wire::secrets::Secrets;
+use holdfast_replication::bus::HoldWrites;
+use holdfast_replication::{BusConfig, ServerCallbacks, Standalone};
+use holdfast_storage::checkpoint::manifest::ManifestError;
+use holdfast_storage::data_dir::DataDirError;
+use holdfast_storage::log::{LogConfig, OpenError};
+use holdfast_storage::platform::{files, panics, threads};
+use holdfast_storage::store::{Damage, NewDirectory, Restart, Store, StoreConfig, StoreError};
+use tokio::sync::mpsc::{self, UnboundedSender};
+
+use super::systemd::{self, Watchdog};
+use super::{graceful_stop, housekeeping, worker_loop};
+use crate::acl::Users;
+use crate::archive::upload;
+use crate::client::pause::Pause;
+use crate::cluster::{bus_address, bus_settings};
+use crate::config::{Config, Invocation, SharedConfig, file_limit, secrets};
+use crate::logging;
+use crate::metrics::{self, Watched};
+use crate::net::listener;
+use crate::net::tls::Tls;
+use crate::net::worker::Accepted;
+use crate::node::shutdown::ShutdownRequest;
+use crate::node::{BusParts, Node};
+use crate::platform::{self, huge_pages};
+use crate::replica_set::{sentinel, service};
+
+/// Connections of other nodes that may wait to be accepted.
+const BUS_BACKLOG: i32 = 511;
+
+/// Entry point of `holdfast server`; `arguments` are the words after these.
+pub fn main(arguments: Vec<OsString>) -> ExitCode {
+    panics::end_process_on_panic();
+    match run(arguments) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            // On the terminal for the operator who starts the node, and in the log for later. `eprintln!`
+            // would panic on a full disk. The exit code still tells of the failure then.
+            writeln!(std::io::stderr(), "holdfast: {error}").ok();
+            tracing::error!(%error, "the node does not start");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// The text of `holdfast server --help`.
+pub const HELP: &str = "\
+Usage: holdfast server [CONFIG] [--OPTION VALUE …]
+
+CONFIG is a file in redis.conf's syntax, or - for standard input. Every directive of the file can be an option, and an option
+wins over the file:
+
+    holdfast server /etc/holdfast/holdfast.conf --port 7000 --cluster-enabled yes --dir /var/lib/holdfast/7000
+
+Passwords are better given in the environment: HOLDFAST_REQUIREPASS and HOLDFAST_CLUSTER_SECRET.
+
+    -h, --help       this text
+    -v, --version    the version";
+
+fn run(arguments: Vec<OsString>) -> Result<(), String> {
+    let (source, options) = match Invocation::parse(arguments).map_err(|error| error.to_string())? {
+        Invocation::Help => {
+            println!("{HELP}");
+            return Ok(());
+        }
+        Invocation::Version => {
+            println!("holdfast {} (speaks Redis {})", env!("CARGO_PKG_VERSION"), crate::REDIS_VERSION);
+            return Ok(());
+        }
+        Invocation::Run { source, mut options } => {
+            // An option overrides a variable.
+            options.splice(0..0, secrets::of_variables().map_err(|error| error.to_string())?);
+            (source, options)
+        }
+    };
+    let config = SharedConfig::load(source.as_ref(), &options).map_err(|error| error.to_string())?;
+    let snapshot = config.snapshot().clone();
+    snapshot.check_replica_set()?;
+    let users = Users::of_files(&config)?;
+    logging::start(&snapshot)?;
+    for line in config.not_needed() {
+        tracing::info!("{line}");
+    }
+    if !snapshot.cluster_secret_previous.is_empty() {
+        tracing::warn!(
+            "cluster-secret-previous is set: the old secret still opens the bus. Remove it once all nodes have the new one"
+        );
+    }
+    file_limit::apply(&snapshot);
+    if let Err(error) = huge_pages::forbid_while_small() {
+        tracing::info!(%error, "huge pages are left as the system has set them");
+    }
+    if files::exists(&Path::new(&snapshot.dir).join(NewDirectory::UNFINISHED)).unwrap_or(false) {
+        return Err(format!("holdfast restore has not finished {}: run it again", snapshot.dir));
+    }
+    // Before the data are loaded, so that a long start is not taken for a dead process.
+    let watched = watch(&snapshot)?;
+    let tls = Tls::of(&snapshot)?;
+    let certificates = tls.as_ref().map(Tls::of_bus).unwrap_or_default();
+    let (store, restart) = open_store(&snapshot, &bus_settings::bus_secrets(&config, &users), &certificates)
+        .map_err(|error| refusal_text(&snapshot, &error))?;
+    if let Some(why) = &restart.recovery.torn {
+        // Usual after a crash: the files of the log are used again, and have old records behind the new ones.
+        tracing::info!(
+            end_lsn = restart.recovery.end.0,
+            durable_lsn = restart.recovery.durable_lsn.0,
+            why,
+            "the log ends after its last whole record; old or half-written bytes behind it are removed"
+        );
+    }
+    tracing::info!(
+        node = %store.node_id(),
+        keys = store.slots().key_count(),
+        image_keys = restart.image_keys,
+        records = restart.records,
+        end_lsn = restart.recovery.end.0,
+        took_ms = restart.took_ms,
+        "data loaded"
+    );
+    let pidfile = write_pidfile(&snapshot)?;
+    let result = serve(store, config, users, &snapshot, tls, &watched);
+    if let Some(path) = pidfile
+        && let Err(error) = std::fs::remove_file(&path)
+    {
+        tracing::warn!(%error, path, "the pidfile could not be removed");
+    }
+    result
+}
+
+/// Serves `metrics-port`, if there is one, on a thread of its own: no client waits for it.
+fn watch(config: &Config) -> Result<Arc<Watched>, String> {
+    let watched = Arc::new(Watched::default());
+    if config.metrics_port != 0 {
+        let (port, shown) = (config.metrics_port, watched.clone());
+        let listeners = listener::bind(&config.metrics_bind, port, BUS_BACKLOG, "metrics-port")?;
+        let hosts = metrics::KnownHosts::of(config);
+        threads::spawn("metrics", move || block_on(metrics::serve(listeners, hosts, shown)))
+            .map_err(|error| format!("cannot start the thread of metrics-port: {error}"))?;
+        tracing::info!(port, "metrics and the page are served");
+    }
+    Ok(watched)
+}
+
+/// The message for data that cannot be served: the reason, and what to do if no other node can help.
+fn refusal_text(config: &Config, error: &StoreError) -> String {
+    let root = Path::new(&config.dir);
+    if let StoreError::Directory(DataDirError::OfRedis { found }) = error {
+        return format!("{error}. {}", how_to_import(config, found));
+    }
+    let is_log_lacking = matches!(
+        error,
+        StoreError::LogLost { .. }
+            | StoreError::LogEndsEarly { .. }
+            | StoreError::Log(
+                OpenError::Missing { .. } | OpenError::MissingNewest { .. } | OpenError::TooShort { .. }
+            )
+    );
+    match error.damage() {
+        // It says itself what can be done, which is less than with other damage.
+        _ if matches!(error, StoreError::Manifest(ManifestError::Rebuild { .. })) => error.to_string(),
+        Some(Damage::Log) => format!(
+            "{error}. The node does not start with this damage. `holdfast salvage {}` says what would be lost without these bytes, and lets the node go on with the \
+             rest. If another member of the shard is in sync, it still has them",
+            root.display()
+        ),
+        Some(Damage::Images) => format!(
+            "{error}. The node does not start with this damage. If another member of the shard has the data, move this node's directory away, start it empty \
+             and add it as a replica. Otherwise `holdfast salvage {}` says what the log can restore and what is lost, and lets the node go on with that",
+            root.display()
+        ),
+        None if is_log_lacking => format!(
+            "{error}. If no other node has it, `holdfast salvage {}` says what is lost, and lets the node go on with the rest",
+            root.display()
+        ),
+        None => error.to_string(),
+    }
+}
+
+/// The command that brings a file of Redis into this node, once the node runs in another directory.
+fn how_to_import(config: &Config, found: &Path) -> String {
+    let bound = config.bind.iter().find_map(|host| host.trim_start_matches('-').parse::<IpAddr>().ok());
+    let host = bound.filter(|ip| !ip.is_unspecified()).unwrap_or(Ipv4Addr::LOCALHOST.into());
+    let tls = if config.port == 0 { " --tls" } else { "" };
+    let command = |file: &Path| {
+        let file = platform::absolute(file).display().to_string().replace('\'', r"'\''");
+        format!("holdfast import --from '{file}' --to {}{tls}", SocketAddr::new(host, config.any_port()))
+    };
+    let mut text = format!("When it serves, this command brings the keys in:\n    {}", command(found));
+    let dump = found.with_file_name("dump.rdb");
+    if dump != found && files::exists(&dump).unwrap_or(false) {
+        text += &format!(
+            "\nIf Redis last ran with `appendonly no`, use this one instead:\n    {}",
+            command(&dump)
+        );
+    }
+    text
+}
+
+/// Opens the data. If they are damaged, another member of the shard can help in a cluster. Without a cluster
+/// the node does not start.
+fn open_store(
+    config: &Config,
+    secrets: &Secrets,
+    certificates: &Certificates,
+) -> Result<(Arc<Store>, Restart), StoreError> {
+    let (root, store_config) = (Path::new(&config.dir), store_config(config));
+    if !config.cluster_enabled {
+        return Store::open(root, store_config);
+    }
+    holdfast_replication::repair::at_start::open_store(
+        root,
+        &store_config,
+        secrets,
+        certificates,
+        &systemd::notify_waiting,
+    )
+}
+
+pub(crate) fn store_config(config: &Config) -> StoreConfig {
+    StoreConfig {
+        log: LogConfig {
+            measures_slow_disk: true,
+            segment_size: config.wal_segment_size,
+            fsync: config.fsync_policy(),
+            ..LogConfig::default()
+        },
+        load_threads: worker_count(config),
+        checkpoint_log_size: config.checkpoint_log_size,
+        retain_bytes: config.wal_retain_size,
+    }
+}
+
+fn worker_count(config: &Config) -> usize {
+    match config.io_threads {
+        0 => std::thread::available_parallelism().map_or(1, usize::from),
+        count => count,
+    }
+}
+
+fn write_pidfile(config: &Config) -> Result<Option<String>, String> {
+    if config.pidfile.is_empty() {
+        return Ok(None);
+    }
+    let path = config.pidfile.clone();
+    // Monitors that run as other users read it.
+    let public = std::os::unix::fs::PermissionsExt::from_mode(0o644);
+    let written = std::fs::write(&path, format!("{}\n", std::process::id()));
+    match written.and_then(|()| std::fs::set_permissions(&path, public)) {
+        Ok(()) => Ok(Some(path)),
+        Err(error) => {
+            // As in Redis, a node serves even if it cannot write its pidfile.
+            tracing::warn!(%error, path, "the pidfile could not be written");
+            Ok(None)
+        }
+    }
+}
+
+/// Serves until the node is asked to stop.
+fn serve(
+    store: Arc<Store>,
+    config: SharedConfig,
+    users: Arc<Users>,
+    snapshot: &Config,
+    tls: Option<Tls>,
+    shown: &Arc<Watched>,
+) -> Result<(), String> {
+    let workers = worker_count(snapshot);
+    let certificates = tls.as_ref().map(Tls::of_bus).unwrap_or_default();
+    let backlog = snapshot.tcp_backlog.min(i32::MAX as u64) as i32;
+    let mut listeners = Vec::new();
+    if snapshot.port != 0 || snapshot.tls_port == 0 {
+        let plain = listener::bind(&snapshot.bind, snapshot.port, backlog, "port")?;
+        listeners.extend(plain.into_iter().map(|listener| (listener, None)));
+    }
+    if let Some(tls) = tls.as_ref().filter(|_| snapshot.tls_port != 0) {
+        let with_tls = listener::bind(&snapshot.bind, snapshot.tls_port, backlog, "tls-port")?;
+        listeners.extend(with_tls.into_iter().map(|listener| (listener, Some(tls.clone()))));
+    }
+    let sentinel_listeners = match snapshot.sentinel_port {
+        0 => None,
+        port => Some(listener::bind(&snapshot.bind, port, backlog, "sentinel-port")?),
+    };
+    if snapshot.service_port != 0 {
+        // It is opened when it leads somewhere, but a port that is taken should stop the start.
+        listener::bind_service_port(snapshot)?;
+    }
+    platform::set_source_address(bus_settings::source_address(snapshot));
+    let parts = BusParts::new(users, &store);
+    let (senders, receivers): (Vec<_>, Vec<_>) = (0..workers).map(|_| mpsc::unbounded_channel()).unzip();
+    let (mut cluster, mut standalone) = (None, None);
+    if snapshot.cluster_enabled {
+        let bus = bus_config(snapshot, bus_settings::bus_secrets(&config, &parts.users), certificates)?;
+        let callbacks = server_callbacks(&parts, &config, senders.clone(), shown.clone());
+        let handle = holdfast_replication::start(bus, store.clone(), callbacks);
+        cluster = Some(handle.map_err(|error| error.to_string())?);
+    } else {
+        let started = Standalone::start(store.clone());
+        standalone = Some(started.map_err(|error| format!("the node cannot begin to serve: {error}"))?);
+    }
+    let (checkpoint_wanted, checkpoints) = mpsc::unbounded_channel();
+    let node = Node::new(store, config, cluster, standalone, parts, workers, checkpoint_wanted);
+    let mut watchdog = Watchdog::new(snapshot);
+    for (index, accepted) in receivers.into_iter().enumerate() {
+        let node = node.clone();
+        let name = format!("worker-{index}");
+        let heartbeat = watchdog.watch_thread(&name);
+        let work = move || block_on(heartbeat.run(worker_loop::run(node, accepted)));
+        threads::spawn(&name, work).map_err(|error| format!("cannot start a worker: {error}"))?;
+    }
+    let (expiry, heartbeat) = (node.clone(), watchdog.watch_thread("expiry"));
+    let work = move || block_on(heartbeat.run(housekeeping::expire_keys(expiry)));
+    threads::spawn("expiry", work).map_err(|error| format!("cannot start the expiry thread: {error}"))?;
+    if let Some(listeners) = sentinel_listeners {
+        // A thread of its own: no client of the data waits for a stranger's questions.
+        let (node, tls) = (node.clone(), tls.clone().filter(|_| snapshot.tls_port != 0));
+        threads::spawn("sentinel", move || block_on(sentinel::serve(node, listeners, tls)))
+            .map_err(|error| format!("cannot start the thread of sentinel-port: {error}"))?;
+    }
+    let (watched, heartbeat) = (node.clone(), watchdog.watch_thread("main"));
+    let work = move || block_on(watchdog.feed_watchdog(watched));
+    threads::spawn("watchdog", work)
+        .map_err(|error| format!("cannot start the watchdog's thread: {error}"))?;
+    block_on(heartbeat.run(async {
+        tokio::spawn(service::watch_master(node.clone()));
+        if snapshot.service_port != 0 {
+            let tls = tls.clone().filter(|_| snapshot.tls_port != 0);
+            tokio::spawn(listener::accept_on_service_port(node.clone(), tls, senders.clone()));
+        }
+        if let Some(tls) = tls {
+            tokio::spawn(tls.follow_files(node.clone()));
+        }
+        for (listener, tls) in listeners {
+            let address = listener.local_addr().map(|address| address.to_string()).unwrap_or_default();
+            tracing::info!(address, tls = tls.is_some(), "ready to accept connections");
+            let accept = listener::accept(node.clone(), listener, tls, senders.clone());
+            tokio::spawn(async move {
+                if let Err(error) = accept.await {
+                    tracing::error!(%error, address, "no more connections are accepted here");
+                }
+            });
+        }
+        tokio::spawn(housekeeping::once_a_second(node.clone()));
+        tokio::spawn(housekeeping::take_checkpoints(node.clone(), checkpoints));
+        tokio::spawn(housekeeping::scrub(node.clone()));
+        tokio::spawn(upload::look_after(node.clone()));
+        shown.begin(node.clone());
+        let ready = tokio::spawn(systemd::notify_when_ready(node.clone()));
+        let request = tokio::select! {
+            request = node.shutdown.requested() => request,
+            () = terminated() => ShutdownRequest { checkpoint: true, hand_over: true },
+        };
+        ready.abort();
+        shown.note_stop();
+        systemd::notify_stopping();
+        let stopped = stop(&node, request).await;
+        if let Some(peers) = node.peers() {
+            peers.stop().await;
+        }
+        stopped
+    }))
+}
+
+/// The settings with which this node takes part in its cluster.
+pub(crate) fn bus_config(
+    config: &Config,
+    secrets: Secrets,
+    certificates: Certificates,
+) -> Result<BusConfig, String> {
+    let bus_port = config.bus_port()?;
+    Ok(BusConfig {
+        on_view: logging::names::update,
+        listeners: listener::bind(
+            &bus_address::of_cluster_node(config)?,
+            bus_port,
+            BUS_BACKLOG,
+            "cluster-port",
+        )?,
+        announced: bus_settings::announced(config, bus_port),
+        zone: Zone(config.cluster_zone.clone()),
+        secrets,
+        certificates,
+        settings: bus_settings::core_settings(config),
+    })
+}
+
+/// What the bus calls in this server. `workers` get the connections of other nodes' servers.
+pub(crate) fn server_callbacks(
+    parts: &BusParts,
+    config: &SharedConfig,
+    workers: Vec<UnboundedSender<Accepted>>,
+    watched: Arc<Watched>,
+) -> ServerCallbacks {
+    let give_to_worker = listener::accept_nodes(workers);
+    let (channels, users, config) = (parts.channels.clone(), parts.users.clone(), config.shared());
+    ServerCallbacks {
+        hold_writes: hold_writes(&parts.pause),
+        deliver: Arc::new(move |published| {
+            let hard_bytes = config.load().client_output_buffer_limit.pubsub.hard_bytes;
+            channels.deliver_from_other_node(&published, hard_bytes);
+        }),
+        accept_server: Arc::new(move |connection| match connection.kind() {
+            FrameKind::Figures => drop(platform::spawn(watched.clone().answer_node(connection))),
+            _ => give_to_worker(connection),
+        }),
+        follow_users: Arc::new(move |stored| {
+            // A node that has left its cluster keeps the users, rather than letting everybody in.
+            if stored.version > 0 {
+                users.follow(&stored.rules);
+            }
+        }),
+    }
+}
+
+/// Holds clients' writes during a handover. If the end of the handover is never reported, the writes go on
+/// after 10 s, and their routes say where the slots are.
+fn hold_writes(pause: &Arc<Pause>) -> HoldWrites {
+    const HELD_MS_MAX: u64 = 10_000;
+    let pause = pause.clone();
+    Arc::new(move |hold| pause.hold_writes(hold.then(|| platform::wall_clock_ms() + HELD_MS_MAX)))
+}
+
+/// Stops the node: hands over to another master, takes a checkpoint that makes the next start quick, makes
+/// the log durable, and takes no more writes.
+pub(crate) async fn stop(node: &Arc<Node>, request: ShutdownRequest) -> Result<(), String> {
+    tracing::info!(checkpoint = request.checkpoint, hand_over = request.hand_over, "stopping");
+    node.store.run_checkpoints_at_full_speed();
+    if request.hand_over {
+        graceful_stop::hand_over(node).await;
+    }
+    service::close_clients(node).await;
+    if request.checkpoint {
+        graceful_stop::take_last_checkpoint(node).await;
+    }
+    let log = node.store.log().clone();
+    if let Err(error) = log.write_up_to(log.end().lsn).and_then(|()| log.sync()) {
+        return Err(format!("the log could not be made durable at the stop: {error}"));
+    }
+    upload::upload_the_rest(&**node).await;
+    if request.hand_over {
+        tokio::join!(graceful_stop::leave_in_sync_set(node), graceful_stop::pass_vote_on(node));
+    }
+    match log.close() {
+        Ok(lsn) => {
+            if let Err(error) = node.store.directory().mark_stopped() {
+                tracing::warn!(%error, "after a reboot this node will ask the other members for the end of its log, although its log is complete");
+            }
+            tracing::info!(durable_lsn = lsn.0, "stopped");
+            Ok(())
+        }
+        Err(error) => Err(format!("the log could not be made durable at the stop: {error}")),
+    }
+}
+
+fn block_on<F: Future>(future: F) -> F::Output {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("the operating system provides what a runtime needs").block_on(future)
+}
+
+async fn terminated() {
+    use tokio::signal::unix::{SignalKind, signal};
+    let mut terminate = signal(SignalKind::terminate()).expect("SIGTERM can be handled");
+    let mut interrupt = signal(SignalKind::interrupt()).expect("SIGINT can be handled");
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+}

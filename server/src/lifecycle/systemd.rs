@@ -1,0 +1,266 @@
+//! Tells systemd that the node is ready, that it is alive, and that it stops. Ready means that it serves its
+//! part of the cluster. Alive means that its bus answers, and that its threads make progress or wait for a
+//! long command, which still runs. So no client can have the node aborted by a command that takes long.
+//! Without `NOTIFY_SOCKET` nothing is sent.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use sd_notify::NotifyState;
+
+use crate::config::Config;
+use crate::node::Node;
+use crate::node::readiness::why_not_serving;
+use crate::platform::{self, ThreadId};
+
+/// Time between two checks whether the node serves.
+const CHECK_PERIOD_MS: u64 = 20;
+/// How often each watched thread shows progress within the watchdog's interval. One that shows none for half
+/// the interval is late.
+const BEATS_PER_INTERVAL: u32 = 8;
+/// The shortest interval in a cluster. A busy machine or disk may hold up a thread for some seconds.
+const CLUSTER_INTERVAL_MS_MIN: u64 = 10_000;
+
+/// Sends these states to systemd, if it listens.
+fn notify(states: &[NotifyState<'_>]) {
+    if let Err(error) = sd_notify::notify(states) {
+        tracing::debug!(%error, "systemd could not be notified");
+    }
+}
+
+/// Tells systemd that the node stops.
+pub fn notify_stopping() {
+    notify(&[NotifyState::Stopping]);
+}
+
+/// Tells systemd why the node cannot open its data yet.
+pub fn notify_waiting(why: &str) {
+    notify(&[NotifyState::Status(why)]);
+}
+
+/// Tells systemd when the node is ready, and until then what it waits for.
+pub async fn notify_when_ready(node: Arc<Node>) {
+    let mut reported = None;
+    while let Some(why) = why_not_serving(&node) {
+        if reported != Some(why) {
+            reported = Some(why);
+            tracing::info!(why, "the node does not serve yet");
+            notify(&[NotifyState::Status(why)]);
+        }
+        platform::sleep_ms(CHECK_PERIOD_MS).await;
+    }
+    tracing::info!("the node serves");
+    notify(&[NotifyState::Status("serving"), NotifyState::Ready]);
+}
+
+/// Shows that one thread makes progress.
+#[derive(Clone)]
+pub struct ThreadHeartbeat {
+    progress_ms: Arc<AtomicU64>,
+    thread: Arc<OnceLock<ThreadId>>,
+    beat: Option<Duration>,
+}
+
+impl ThreadHeartbeat {
+    /// Runs `work`, and shows progress for as long as its thread is not blocked.
+    pub async fn run<T>(self, work: impl Future<Output = T>) -> T {
+        let Some(beat) = self.beat else { return work.await };
+        self.thread.get_or_init(ThreadId::current);
+        let beats = async {
+            loop {
+                self.progress_ms.store(now_ms(), Ordering::Relaxed);
+                platform::sleep(beat).await;
+            }
+        };
+        tokio::select! {
+            result = work => result,
+            () = beats => unreachable!("this loop never ends"),
+        }
+    }
+}
+
+/// A thread as the watchdog sees it.
+struct WatchedThread {
+    name: String,
+    heartbeat: ThreadHeartbeat,
+    /// Its CPU time when the watchdog last looked.
+    cpu_seconds: f64,
+    /// When the watchdog last saw that it had used the processor.
+    worked_ms: u64,
+}
+
+impl WatchedThread {
+    /// The whole process stood still, so the thread could show no progress.
+    fn start_anew(&self) {
+        self.heartbeat.progress_ms.store(now_ms(), Ordering::Relaxed);
+    }
+
+    /// Notes whether the thread has used the processor since the last look.
+    fn note_work(&mut self, now_ms: u64) {
+        let cpu_seconds =
+            self.heartbeat.thread.get().map_or(0.0, |&thread| platform::thread_cpu_seconds(thread));
+        if cpu_seconds > self.cpu_seconds {
+            (self.cpu_seconds, self.worked_ms) = (cpu_seconds, now_ms);
+        }
+    }
+}
+
+/// What the watchdog finds when it looks at the threads.
+#[derive(PartialEq, Eq, Debug)]
+enum Finding {
+    /// All make progress.
+    Well,
+    /// This thread runs one command for long. Others may be late because they wait for the command's slots.
+    Busy(String),
+    /// This thread makes no progress, and waits for none that works.
+    Hung(String),
+}
+
+impl Finding {
+    fn log(&self) {
+        match self {
+            Self::Well => tracing::info!("all threads of this node make progress again"),
+            Self::Busy(who) => tracing::warn!(
+                who,
+                "a thread of this node is busy with one command for long: clients of this thread and of the command's slots wait"
+            ),
+            Self::Hung(who) => {
+                tracing::error!(
+                    who,
+                    "a thread of this node hangs: in a cluster an in-sync replica takes over, and systemd is not told that the node is alive"
+                );
+            }
+        }
+    }
+}
+
+/// systemd's watchdog, and the threads that it covers.
+pub struct Watchdog {
+    interval: Option<Duration>,
+    threads: Vec<WatchedThread>,
+}
+
+impl Watchdog {
+    /// The interval is the one that systemd has set (`WatchdogSec=`), and in a cluster at most two node
+    /// timeouts: a master with a thread that hangs for the node timeout is replaced, as if it were silent.
+    /// Without a cluster and systemd the watchdog is off.
+    pub fn new(config: &Config) -> Self {
+        let interval_ms = (2 * config.cluster_node_timeout).max(CLUSTER_INTERVAL_MS_MIN);
+        let in_cluster = config.cluster_enabled.then(|| Duration::from_millis(interval_ms));
+        let interval = sd_notify::watchdog_enabled().into_iter().chain(in_cluster).min();
+        Self { interval, threads: Vec::new() }
+    }
+
+    /// Adds a thread to be watched.
+    pub fn watch_thread(&mut self, name: &str) -> ThreadHeartbeat {
+        let now_ms = now_ms();
+        let heartbeat = ThreadHeartbeat {
+            progress_ms: Arc::new(AtomicU64::new(now_ms)),
+            thread: Arc::default(),
+            beat: self.interval.map(|interval| interval / BEATS_PER_INTERVAL),
+        };
+        let (name, watched) = (name.to_owned(), heartbeat.clone());
+        self.threads.push(WatchedThread { name, heartbeat: watched, cpu_seconds: 0.0, worked_ms: now_ms });
+        heartbeat
+    }
+
+    /// Tells systemd that the node is alive, for as long as no watched thread hangs and the bus answers. This
+    /// needs a thread of its own: any other may have to wait for a slot that a long command has locked.
+    pub async fn feed_watchdog(mut self, node: Arc<Node>) {
+        let Some(interval) = self.interval else { return };
+        let mut last = Finding::Well;
+        loop {
+            // The bus locks no slot, so no command can keep it from answering.
+            let finding = match bus_hangs(&node, interval / 2).await {
+                true => Finding::Hung("bus".to_owned()),
+                false => self.look(interval / 2),
+            };
+            if finding != last {
+                finding.log();
+            }
+            if let Some(cluster) = &node.cluster {
+                cluster.set_hangs(matches!(finding, Finding::Hung(_)));
+            }
+            if !matches!(finding, Finding::Hung(_)) {
+                notify(&[NotifyState::Watchdog]);
+            }
+            last = finding;
+            let slept_ms = now_ms();
+            platform::sleep(interval / BEATS_PER_INTERVAL).await;
+            if now_ms() - slept_ms > interval.as_millis() as u64 / 4 {
+                self.threads.iter().for_each(WatchedThread::start_anew);
+            }
+        }
+    }
+
+    /// Looks for threads that have shown no progress for longer than this. A deadlock uses no processor, and
+    /// a command that runs does.
+    fn look(&mut self, longest: Duration) -> Finding {
+        let now_ms = now_ms();
+        self.threads.iter_mut().for_each(|thread| thread.note_work(now_ms));
+        let is_over = |since_ms: u64| now_ms.saturating_sub(since_ms) > longest.as_millis() as u64;
+        let is_late = |thread: &&WatchedThread| is_over(thread.heartbeat.progress_ms.load(Ordering::Relaxed));
+        let late: Vec<&WatchedThread> = self.threads.iter().filter(is_late).collect();
+        match (late.iter().find(|thread| !is_over(thread.worked_ms)), late.first()) {
+            (Some(busy), _) => Finding::Busy(busy.name.clone()),
+            (None, Some(hung)) => Finding::Hung(hung.name.clone()),
+            (None, None) => Finding::Well,
+        }
+    }
+}
+
+async fn bus_hangs(node: &Node, longest: Duration) -> bool {
+    let Some(cluster) = &node.cluster else { return false };
+    platform::within_ms(longest.as_millis() as u64, cluster.ping_driver()).await.is_none()
+}
+
+fn now_ms() -> u64 {
+    platform::monotonic_us() / 1000
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    const LONGEST: Duration = Duration::from_millis(300);
+
+    fn run(heartbeat: ThreadHeartbeat, work: impl Future<Output = ()>) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        runtime.block_on(heartbeat.run(work));
+    }
+
+    /// Looks twice, so that the second look finds all threads that are blocked or busy late.
+    fn look(watchdog: &mut Watchdog) -> Finding {
+        std::thread::sleep(LONGEST);
+        watchdog.look(LONGEST);
+        std::thread::sleep(LONGEST * 2);
+        watchdog.look(LONGEST)
+    }
+
+    #[test]
+    fn a_blocked_thread_hangs_unless_it_may_wait_for_one_that_works() {
+        let mut watchdog = Watchdog { interval: Some(LONGEST * 2), threads: Vec::new() };
+        let (waits, blocks) = (watchdog.watch_thread("waits"), watchdog.watch_thread("blocks"));
+        let (end_wait, wait) = tokio::sync::oneshot::channel::<()>();
+        let (unblock, blocked) = mpsc::channel::<()>();
+        let found = std::thread::scope(|scope| {
+            scope.spawn(|| run(waits, async { wait.await.unwrap_or_default() }));
+            scope.spawn(|| run(blocks, async move { blocked.recv().unwrap_or_default() }));
+            let alone = look(&mut watchdog);
+            let works = watchdog.watch_thread("works");
+            let (end_work, work) = mpsc::channel::<()>();
+            let spin = async move { while work.try_recv() == Err(mpsc::TryRecvError::Empty) {} };
+            scope.spawn(|| run(works, spin));
+            let beside_work = look(&mut watchdog);
+            watchdog.threads.retain(|thread| thread.name == "waits");
+            let without_both = look(&mut watchdog);
+            drop((end_wait, unblock, end_work));
+            [alone, beside_work, without_both]
+        });
+        let expected = [Finding::Hung("blocks".to_owned()), Finding::Busy("works".to_owned()), Finding::Well];
+        assert_eq!(found, expected);
+    }
+}

@@ -1,0 +1,132 @@
+//! A worker reads its ready connections, runs their requests, writes the log once for all of them and
+//! releases their replies. Each worker has a single-threaded runtime. A connection never moves to another
+//! worker.
+
+use std::cell::RefCell;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use holdfast_net::wire::frame::FrameKind;
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::task::LocalSet;
+
+use crate::net::connection;
+use crate::net::worker::{Accepted, Worker};
+use crate::node::Node;
+use crate::platform::{self, BatchSender};
+use crate::replica_set::service::{self, Links};
+use crate::request::RunScratch;
+use crate::request::reply_gate::ReplyGate;
+
+/// Runs a worker until the node shuts down, which closes `accepted`.
+pub async fn run(node: Arc<Node>, mut accepted: UnboundedReceiver<Accepted>) {
+    node.stats.first_worker.get_or_init(platform::ThreadId::current);
+    let scratch = RefCell::new(RunScratch::new(&node));
+    let gate = ReplyGate::new(batch_sender(&node));
+    let worker = Rc::new(Worker { node, gate, scratch, input: RefCell::default() });
+    let local = LocalSet::new();
+    local
+        .run_until(async {
+            let gate = tokio::task::spawn_local(release_replies(worker.clone()));
+            crate::partitioned::hook_into(&worker.node, &mut worker.scratch.borrow_mut());
+            let links = Links::start(&worker);
+            while let Some(accepted) = accepted.recv().await {
+                let (stream, client) = match accepted {
+                    Accepted::Client { stream, client } => (stream, client),
+                    Accepted::Node(connection) if connection.kind() == FrameKind::Clients => {
+                        tokio::task::spawn_local(service::host(worker.clone(), *connection));
+                        continue;
+                    }
+                    Accepted::Node(connection) => {
+                        worker.scratch.borrow().serve_node(*connection);
+                        continue;
+                    }
+                };
+                match platform::adopt(stream) {
+                    Ok(stream) if client.info.is_of_service_port => {
+                        tokio::task::spawn_local(service::serve(
+                            worker.clone(),
+                            links.clone(),
+                            stream,
+                            client,
+                        ));
+                    }
+                    Ok(stream) => {
+                        tokio::task::spawn_local(connection::serve(worker.clone(), stream, client));
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, "an accepted connection could not be registered");
+                    }
+                }
+            }
+            gate.abort();
+        })
+        .await;
+}
+
+/// Sends replies by io_uring where it is enabled and available.
+fn batch_sender(node: &Node) -> BatchSender {
+    if !node.config.snapshot().io_uring {
+        return BatchSender::unavailable();
+    }
+    match BatchSender::new() {
+        Ok(sender) => {
+            node.stats.io_uring_workers.add(1);
+            sender
+        }
+        Err(error) => {
+            tracing::debug!(%error, "io_uring is not available: replies are sent one by one");
+            BatchSender::unavailable()
+        }
+    }
+}
+
+async fn release_replies(worker: Rc<Worker>) {
+    let wake = worker.gate.waker();
+    let store = worker.node.store.clone();
+    worker.gate.follow(store.log());
+    let waiter = store.log().positions().subscribe_waiter({
+        let wake = wake.clone();
+        move || wake.notify_one()
+    });
+    let takes_key_events = worker.node.key_event_queue.claim(&wake);
+    let mut held_messages = false;
+    loop {
+        wake.notified().await;
+        if takes_key_events {
+            for (point, publication) in worker.node.key_event_queue.take() {
+                // The log was truncated since: the change that the message tells of may have been taken back.
+                if !store.log().positions().has_dropped(point) {
+                    worker.gate.hold_message(point.lsn, publication, Weak::new());
+                }
+            }
+        }
+        waiter.begin_waiting();
+        let sent = worker.gate.flush(store.log(), worker.node.ack_level(), |publications| {
+            let published: Vec<_> = publications.iter().map(|publication| &publication.published).collect();
+            worker.node.deliver(&published);
+            for publication in publications {
+                if let (Some(cluster), false) = (&worker.node.cluster, publication.only_here) {
+                    cluster.publish(publication.published);
+                }
+            }
+        });
+        if worker.gate.holds_messages() != held_messages {
+            held_messages = !held_messages;
+            let workers = &worker.node.service.workers_with_messages;
+            match held_messages {
+                true => workers.fetch_add(1, Ordering::AcqRel),
+                false => workers.fetch_sub(1, Ordering::AcqRel),
+            };
+        }
+        if !worker.gate.holds_something() {
+            waiter.end_waiting();
+        }
+        worker.node.stats.output_bytes.add(sent as u64);
+        worker.node.stats.writes.add(worker.gate.take_writes());
+        if store.log().is_poisoned() {
+            worker.gate.break_off_held();
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Asks the other nodes for their figures, over the bus: they need no `metrics-port`, and no password is
+//! needed. Nothing is asked while no page is open.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use holdfast_ids::NodeId;
+use holdfast_net::links::connect::BusConnection;
+use holdfast_net::wire::frame::FrameKind;
+use holdfast_replication::Handle;
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+
+use crate::health::node_line::{Fields, parse_fields};
+use crate::platform;
+
+/// A node that takes longer counts as silent. With the page's own pause, what it shows is less than 2 s old.
+const ANSWER_MS_MAX: u64 = 800;
+/// Connections are closed when no page has asked for this time.
+pub const IDLE_MS: u64 = 10_000;
+
+/// The connections of the last round, for the next one.
+#[derive(Default)]
+pub struct Others {
+    kept: Mutex<(BTreeMap<NodeId, BusConnection>, u64)>,
+    /// The nodes that did not answer in the last round, and since when they have not (monotonic, ms).
+    silent: Mutex<BTreeMap<NodeId, u64>>,
+}
+
+impl Others {
+    /// INFO and CLUSTER INFO of those other nodes that answer. For the others, how long they had been silent
+    /// when the question was sent, ms. All are asked at once.
+    pub async fn ask(self: Arc<Self>, cluster: &Handle) -> (BTreeMap<NodeId, Fields>, BTreeMap<NodeId, u64>) {
+        let asked_ms = platform::monotonic_ms();
+        let mut kept = std::mem::take(&mut self.kept.lock().0);
+        let mut asked = JoinSet::new();
+        let mut silent: BTreeSet<NodeId> =
+            cluster.view().nodes.iter().filter(|node| !node.myself).map(|node| node.record.id).collect();
+        for &id in &silent {
+            let (cluster, kept) = (cluster.clone(), kept.remove(&id));
+            let asking = async move {
+                // A kept connection has ended if the node was restarted.
+                if let Some(connection) = kept
+                    && let Some(answered) = ask(connection).await
+                {
+                    return Some((id, answered));
+                }
+                Some((id, ask(cluster.dial_server(id, FrameKind::Figures).await.ok()?).await?))
+            };
+            asked.spawn_local(platform::within_ms(ANSWER_MS_MAX, asking));
+        }
+        let (mut answers, mut connections) = (BTreeMap::new(), BTreeMap::new());
+        for (id, (fields, connection)) in asked.join_all().await.into_iter().flatten().flatten() {
+            silent.remove(&id);
+            answers.insert(id, fields);
+            connections.insert(id, connection);
+        }
+        let mut since = self.silent.lock();
+        *since = silent
+            .iter()
+            .map(|id| (*id, since.get(id).copied().unwrap_or_else(platform::monotonic_ms)))
+            .collect();
+        let silent_ms =
+            since.iter().map(|(id, since_ms)| (*id, asked_ms.saturating_sub(*since_ms))).collect();
+        drop(since);
+        let round = {
+            let mut kept = self.kept.lock();
+            *kept = (connections, kept.1 + 1);
+            kept.1
+        };
+        tokio::task::spawn_local(async move {
+            platform::sleep_ms(IDLE_MS).await;
+            let mut kept = self.kept.lock();
+            if kept.1 == round {
+                kept.0.clear();
+                self.silent.lock().clear();
+            }
+        });
+        (answers, silent_ms)
+    }
+}
+
+async fn ask(mut connection: BusConnection) -> Option<(Fields, BusConnection)> {
+    connection.writer.send(b"?").await.ok()?;
+    let text = connection.reader.next().await.ok()??;
+    Some((parse_fields(&String::from_utf8_lossy(&text)), connection))
+}

@@ -1,0 +1,288 @@
+//! `/metrics`: the fields of INFO and CLUSTER INFO under Prometheus's names, and how safe the cluster is by
+//! this node's view. It asks no other node. Modules in layer order, lowest first.
+
+/// Metrics that are collected, and then encoded.
+mod families;
+/// The fields that are a metric as they are.
+mod table;
+
+use holdfast_cluster::gossip::view::{DownReason, Health, NodeView, View};
+use holdfast_ids::DatabaseId;
+use holdfast_protocol::command_table::RowNumber;
+use holdfast_replication::{Handle, LinkState, OwnPart};
+use holdfast_storage::log::LogHealth;
+
+use self::families::Families;
+use crate::admin::cluster::show;
+use crate::admin::info;
+use crate::config::WriteAck;
+use crate::health::node_line::{Fields, parse_fields};
+use crate::health::{report, safety, state};
+use crate::node::Node;
+
+/// The codes of errors that are counted by name. A script can make a code of a key or a value.
+const ERROR_CODES: &str = "ASK BUSY BUSYGROUP BUSYKEY CLUSTERDOWN CROSSSLOT ERR EXECABORT LOADING MASTERDOWN MISCONF \
+    MOVED NOAUTH NOGROUP NOPERM NOPROTO NOREPLICAS NOSCRIPT OOM READONLY TRYAGAIN UNBLOCKED WRONGPASS WRONGTYPE";
+
+/// What there is to read.
+#[derive(Clone, Copy)]
+pub enum Source<'n> {
+    /// Nothing yet.
+    Loading,
+    /// The node does not give its figures, as when its disk hangs. What its bus knows needs no lock.
+    Hanging(&'n Node),
+    /// Everything.
+    Node(&'n Node),
+}
+
+/// All metrics in Prometheus's text format.
+pub fn text(source: Source<'_>, is_ready: bool) -> Option<String> {
+    let mut all = Families::default();
+    all.gauge("redis_up", "Always 1: the node answers").set(&[], true);
+    all.gauge("redis_loading_dump_file", "Whether the node is loading its data")
+        .set(&[], matches!(source, Source::Loading));
+    all.gauge("holdfast_ready", "Whether /readyz says ok").set(&[], is_ready);
+    all.gauge("holdfast_build_info", "The version").set(&[("version", env!("CARGO_PKG_VERSION"))], true);
+    let (Source::Hanging(node) | Source::Node(node)) = source else { return all.encode() };
+    let (gives_figures, write_ack) = (matches!(source, Source::Node(_)), node.config.snapshot().write_ack);
+    all.gauge("holdfast_hangs", "Whether a thread of this node hangs, or its disk")
+        .set(&[], !gives_figures || node.cluster.as_ref().is_some_and(Handle::hangs));
+    if gives_figures {
+        let fields = parse_fields(&info::without_locks(node));
+        table::add(&mut all, &fields);
+        states(&mut all, node, &fields);
+        commands(&mut all, node);
+        replication(&mut all, node, &fields);
+    }
+    if let Some(cluster) = &node.cluster {
+        let view = cluster.view();
+        table::add(&mut all, &parse_fields(&show::info(&view, cluster)));
+        safety(&mut all, &view, write_ack);
+        place(&mut all, &view, write_ack);
+        if gives_figures && view.myself().is_some_and(|me| me.replica_of.is_none()) {
+            replicas(&mut all, &view, cluster, write_ack);
+        }
+    }
+    all.encode()
+}
+
+/// Fields that are words, or that only some nodes have.
+fn states(all: &mut Families, node: &Node, fields: &Fields) {
+    let text = |name: &str| fields.get(name).map_or("", String::as_str);
+    let labels = ["redis_version", "redis_mode", "role", "maxmemory_policy", "tcp_port", "run_id"];
+    all.gauge("redis_instance_info", "What the node is").set(&labels.map(|name| (name, text(name))), true);
+    all.gauge("redis_start_time_seconds", "When the node started").set(&[], node.started_at_ms / 1000);
+    let health = node.store.log().health();
+    let states =
+        [LogHealth::Good, LogHealth::NoSpace, LogHealth::Poisoned(String::new())].map(|state| state.name());
+    all.gauge("holdfast_log_health", "Whether the log takes writes").one_of("state", &states, health.name());
+    let figures = state::figures(fields);
+    all.gauge(
+        "holdfast_memory_evicts",
+        "Whether keys are evicted when memory is full; else writes are refused",
+    )
+    .set(&[], figures.evicts_keys);
+    if let Some(end) = figures.certificate_ends_at {
+        all.gauge("holdfast_tls_certificate_end_timestamp_seconds", "When the certificate ends")
+            .set(&[], end);
+    }
+    let archive = figures.archive;
+    if !archive.url.is_empty() {
+        all.gauge("holdfast_archive_state", "Whether the present moment can be restored").one_of(
+            "state",
+            &["ok", "starting", "behind", "gap", "damaged", "forked", "unshared"],
+            &archive.state,
+        );
+        all.gauge("holdfast_archive_behind_seconds", "Age of the oldest write that the archive may lack")
+            .set(&[], archive.behind_s);
+        all.gauge("holdfast_archive_backlog_bytes", "Log that is kept for the archive")
+            .set(&[], archive.backlog_bytes);
+        all.gauge("holdfast_archive_backlog_max_bytes", "Above this the archive gets a gap")
+            .set(&[], archive.backlog_max_bytes);
+        all.gauge(
+            "holdfast_archive_keep_seconds",
+            "Age back to which every moment is to be kept; 0: for ever",
+        )
+        .set(&[], archive.keep_days * 86_400);
+        all.gauge(
+            "holdfast_archive_lost_until_timestamp_seconds",
+            "Earlier moments were lost to damage; 0: none",
+        )
+        .set(&[], archive.lost_until_ms.unwrap_or(0) / 1000);
+        if let Some(from_ms) = archive.restorable_from_ms {
+            all.gauge(
+                "holdfast_archive_restorable_from_timestamp_seconds",
+                "The shard can be restored to any later moment",
+            )
+            .set(&[], from_ms / 1000);
+        }
+    }
+    for number in 0..node.databases.count {
+        let (keys, expiring) = node.store.slots().counts_of(DatabaseId(number as u8));
+        if keys > 0 || number == 0 {
+            let database = format!("db{number}");
+            all.gauge("redis_db_keys", "Keys").set(&[("db", &database)], keys);
+            all.gauge("redis_db_keys_expiring", "Keys with an expiry").set(&[("db", &database)], expiring);
+        }
+    }
+}
+
+fn commands(all: &mut Families, node: &Node) {
+    for row in RowNumber::all() {
+        let (stats, command) = (node.stats.command(row), [("cmd", row.spec().name)]);
+        if stats.calls() + stats.rejected.get() + stats.failed.get() == 0 {
+            continue;
+        }
+        let nanoseconds = stats.nanoseconds.get() as f64;
+        all.counter("redis_commands", "Calls of a command").set(&command, stats.calls());
+        all.counter("redis_commands_duration_seconds", "Time that they ran").set(&command, nanoseconds / 1e9);
+        all.counter("redis_commands_failed_calls", "Calls that ended with an error")
+            .set(&command, stats.failed.get());
+        all.counter("redis_commands_rejected_calls", "Calls that were refused")
+            .set(&command, stats.rejected.get());
+        let steps = stats.steps().map(|(took, calls)| (took.microseconds() as f64, calls)).collect();
+        all.histogram("redis_commands_latencies_usec", "How long a command ran, without waiting for the log")
+            .set_steps(&command, nanoseconds / 1e3, steps);
+    }
+    let (known, others): (Vec<_>, Vec<_>) = node
+        .stats
+        .errors()
+        .into_iter()
+        .partition(|(code, _)| ERROR_CODES.split(' ').any(|known| known == &**code));
+    let errors = all.counter("redis_errors", "Errors that were sent, by their code");
+    known.iter().for_each(|(code, count)| errors.set(&[("err", code)], *count));
+    errors.set(&[("err", "other")], others.iter().map(|(_, count)| count).sum::<u64>());
+}
+
+/// What Redis has, too.
+fn replication(all: &mut Families, node: &Node, fields: &Fields) {
+    let text = |name: &str| fields.get(name).map_or("", String::as_str);
+    if fields.contains_key("master_link_status") {
+        let master = ["master_host", "master_port"].map(|name| (name, text(name)));
+        all.gauge("redis_master_link_up", "Whether this replica receives its master's log")
+            .set(&master, text("master_link_status") == "up");
+    }
+    for replica in node.peers().map(Handle::replicas).unwrap_or_default() {
+        let (ip, port) = (replica.address.ip().to_string(), replica.address.port().to_string());
+        let state = if replica.online { "online" } else { "wait_bgsave" };
+        let labels = [("slave_ip", ip.as_str()), ("slave_port", &port), ("slave_state", state)];
+        all.gauge("redis_connected_slave_offset_bytes", "Where a replica's log ends")
+            .set(&labels, replica.written_lsn.0);
+        all.gauge("redis_connected_slave_lag_seconds", "Time since a replica was heard")
+            .set(&labels, replica.lag_ms as f64 / 1e3);
+    }
+}
+
+/// A node as the judgement of `holdfast status` needs it, from what gossip and the registry say.
+fn judged(node: &NodeView, write_ack: WriteAck) -> report::Node {
+    let is_alive = node.liveness.health == Health::Fine;
+    let has_all = node.replica_of.is_none() || node.in_sync || write_ack == WriteAck::Local;
+    report::Node {
+        id: node.record.id.to_string(),
+        machine: node.record.zone.0.clone(),
+        master: node.replica_of.map(|master| master.to_string()),
+        slots: node.slots.iter().map(ToString::to_string).collect(),
+        is_alive,
+        is_copy: is_alive && has_all && node.liveness.positions.is_none_or(|log| log.whole),
+        votes: node.votes,
+        cannot_vote: node.liveness.cannot_vote,
+        is_never_promoted: node.replica_of.is_some() && node.record.no_failover,
+        ..report::Node::default()
+    }
+}
+
+fn safety(all: &mut Families, view: &View, write_ack: WriteAck) {
+    let nodes: Vec<report::Node> = view.nodes.iter().map(|node| judged(node, write_ack)).collect();
+    let shards = safety::shards(&nodes);
+    let reasons = DownReason::ALL.map(DownReason::name);
+    all.gauge("redis_cluster_state", "Whether this node says cluster_state:ok")
+        .set(&[], view.cluster_is_up());
+    // With `cluster-require-full-coverage no` an empty node that is alone says ok, too.
+    all.gauge("holdfast_serves", "Whether this node says cluster_state:ok, in a cluster that has slots")
+        .set(&[], view.cluster_is_up() && view.figures.slots_assigned > 0);
+    all.gauge("holdfast_cluster_down", "Why this node serves nothing").one_of(
+        "reason",
+        &reasons,
+        view.routes.down.map_or("", DownReason::name),
+    );
+    all.gauge("holdfast_machines_that_may_fail", "Machines that may fail at once, whichever they are")
+        .set(&[], safety::machines_that_may_fail(&nodes, &shards) as u64);
+    all.gauge(
+        "holdfast_fewest_copies",
+        "Living copies with all acknowledged writes, in the shard that has fewest",
+    )
+    .set(&[], shards.iter().map(|shard| shard.copies as u64).min().unwrap_or(0));
+    all.gauge("holdfast_cluster_silent_nodes", "Members that do not answer this node")
+        .set(&[], nodes.iter().filter(|node| !node.is_alive).count() as u64);
+    all.gauge("holdfast_metadata_voters", "Voters")
+        .set(&[], nodes.iter().filter(|node| node.votes).count() as u64);
+    all.gauge("holdfast_metadata_has_leader", "Whether this node knows a leader of the metadata group")
+        .set(&[], view.leader.is_some());
+    // Each node tells of its own shard only, so that the series do not grow with the square of the nodes.
+    let Some(me) = view.myself() else { return };
+    let owner = view.node(me.replica_of.unwrap_or(me.record.id));
+    let first = owner.and_then(|owner| owner.slots.first()).map(ToString::to_string);
+    if let Some(own) = shards.iter().find(|shard| shard.slots.first() == first.as_ref()) {
+        let shard = [("shard", &*short(me.record.shard))];
+        all.gauge("holdfast_shard_copies", "Living copies with all acknowledged writes")
+            .set(&shard, own.copies as u64);
+        all.gauge("holdfast_shard_machines", "Machines that these copies are on")
+            .set(&shard, own.machines.len() as u64);
+    }
+}
+
+/// An id, as the tools abbreviate it.
+fn short(id: impl ToString) -> String {
+    id.to_string().chars().take(8).collect()
+}
+
+fn place(all: &mut Families, view: &View, write_ack: WriteAck) {
+    let (Some(me), Some((_, register))) = (view.myself(), view.registry.shard_of(view.routes.me)) else {
+        return;
+    };
+    let (id, address, shard) = (short(me.record.id), me.record.address.shown(), short(me.record.shard));
+    all.gauge("holdfast_node_info", "Where the node is in its cluster")
+        .set(&[("id", &id), ("address", &address), ("machine", &me.record.zone.0), ("shard", &shard)], true);
+    all.gauge("holdfast_master", "Whether the node is the master of slots")
+        .set(&[("shard", &shard)], !me.slots.is_empty());
+    if let Some(member) = &me.record.address.replica_set {
+        all.gauge("holdfast_replica_set_info", "The replica set of which the node is a member")
+            .set(&[("name", &member.name)], true);
+        all.gauge("holdfast_witness", "Whether the node only votes").set(&[], member.is_witness);
+    }
+    all.gauge("holdfast_write_ack_local", "Whether writes are answered before a replica has them")
+        .set(&[], write_ack == WriteAck::Local);
+    all.gauge(
+        "holdfast_last_unclean_failover_epoch",
+        "Grows when a node outside the in-sync set is made master",
+    )
+    .set(&[("shard", &shard)], register.unclean_epoch.0);
+}
+
+/// What a master knows of its replicas.
+fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteAck) {
+    let sync = cluster.sync_state();
+    let waits = all.gauge("holdfast_write_waits_for", "What a write waits for; of replicas, how many");
+    waits.set(&[("what", "own_log")], sync.own == Some(OwnPart::Log));
+    waits.set(&[("what", "own_disk")], sync.own == Some(OwnPart::Disk));
+    waits.set(&[("what", "who_leads")], sync.own.is_none());
+    waits.set(
+        &[("what", "replicas")],
+        sync.replicas.iter().filter(|replica| replica.waited_for).count() as u64,
+    );
+    for replica in &sync.replicas {
+        let Some(address) = view.node(replica.node).map(|node| node.record.address.shown()) else { continue };
+        // A member that was replaced and not forgotten has the address of its successor.
+        let labels = [("id", &*short(replica.node)), ("address", &address)];
+        let follows = write_ack == WriteAck::Local && replica.link == LinkState::Streaming;
+        all.gauge(
+            "holdfast_replica_in_sync",
+            "Whether a replica may take over; with write-ack local, whether it follows",
+        )
+        .set(&labels, replica.in_sync && write_ack != WriteAck::Local || follows);
+        all.gauge("holdfast_replica_owes_bytes", "Log that it has not acknowledged")
+            .set(&labels, replica.owes_bytes);
+        all.gauge("holdfast_replica_owes_seconds", "For how long it has owed the oldest of that")
+            .set(&labels, replica.owes_ms as f64 / 1e3);
+    }
+}

@@ -1,0 +1,206 @@
+//! The paths of `metrics-port`, and their answers. However many ask, an answer is made only a few times a
+//! second.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use holdfast_net::links::connect::BusConnection;
+use hyper::StatusCode;
+use tokio::sync::Mutex;
+
+use super::others::{IDLE_MS, Others};
+use super::own::Own;
+use super::page;
+use super::prometheus::{self, Source};
+use crate::node::Node;
+use crate::node::readiness::why_not_serving;
+use crate::node::service_state::Way;
+use crate::platform;
+
+/// An answer is given again for this time, and for [`REUSE_MS_PER_NODE`] for each node if that is longer.
+const REUSE_MS: u64 = 200;
+/// The page asks every node.
+const REUSE_MS_PER_NODE: u64 = 10;
+/// Why a node is not ready before it exists.
+const LOADING: &str = "loading its data";
+
+/// The answer to a request.
+pub struct Reply {
+    /// Its status.
+    pub status: StatusCode,
+    /// The type of its body.
+    pub content_type: &'static str,
+    /// Its body.
+    pub body: Bytes,
+}
+
+impl Reply {
+    /// One line of text.
+    pub fn plain(status: StatusCode, line: &str) -> Self {
+        Self { status, content_type: "text/plain; charset=utf-8", body: format!("{line}\n").into() }
+    }
+
+    fn of(content_type: &'static str, body: Option<Bytes>) -> Self {
+        let failed = || Self::plain(StatusCode::INTERNAL_SERVER_ERROR, "the answer could not be made");
+        body.map_or_else(failed, |body| Self { status: StatusCode::OK, content_type, body })
+    }
+}
+
+/// The last answer of a path, and until when it is given again (monotonic, ms).
+#[derive(Default)]
+struct Reused(Arc<Mutex<(Bytes, u64)>>);
+
+impl Reused {
+    /// The last answer if it is new enough, else that of `make`. That runs to its end even if the asker
+    /// leaves, and only once at a time: while a disk hangs, no work piles up behind it.
+    async fn get(
+        &self,
+        reuse_ms: u64,
+        make: impl Future<Output = Option<String>> + 'static,
+    ) -> Option<Bytes> {
+        let mut last = self.0.clone().lock_owned().await;
+        if platform::monotonic_ms() < last.1 {
+            return Some(last.0.clone());
+        }
+        let making = async move {
+            *last = (make.await?.into(), platform::monotonic_ms() + reuse_ms);
+            Some(last.0.clone())
+        };
+        tokio::task::spawn_local(making).await.ok().flatten()
+    }
+}
+
+/// The node, as `metrics-port` sees it.
+#[derive(Default)]
+pub struct Watched {
+    /// Set when its data are loaded and its ports are open.
+    node: OnceLock<Arc<Node>>,
+    is_stopping: AtomicBool,
+    metrics: Reused,
+    state: Reused,
+    own: Arc<Own>,
+    others: Arc<Others>,
+}
+
+impl Watched {
+    /// The node has started.
+    pub fn begin(&self, node: Arc<Node>) {
+        self.node.get_or_init(|| node);
+    }
+
+    /// The node has begun to stop.
+    pub fn note_stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// Answers another node that asks for this one's figures. That is no command: no client sees it, and none
+    /// can delay it.
+    pub async fn answer_node(self: Arc<Self>, mut connection: BusConnection) {
+        while let Some(Ok(Some(_))) = platform::within_ms(2 * IDLE_MS, connection.reader.next()).await {
+            let Some(node) = self.node.get() else { return };
+            let text = self.own.text(node).await;
+            if !matches!(
+                platform::within_ms(IDLE_MS, connection.writer.send(text.as_bytes())).await,
+                Some(Ok(()))
+            ) {
+                return;
+            }
+        }
+    }
+
+    fn why_not_ready(&self) -> Option<&'static str> {
+        match self.node.get() {
+            None => Some(LOADING),
+            Some(_) if self.is_stopping.load(Ordering::Relaxed) => Some("stopping"),
+            Some(_) if self.own.hangs() => Some("its disk hangs"),
+            Some(node) => self
+                .why_not_alive()
+                .or_else(|| why_not_serving(node))
+                .or_else(|| why_of_no_use(node))
+                .or_else(|| match node.service.course.borrow().way {
+                    Way::Closed(why) => node.replica_set().map(|_| why),
+                    _ => node
+                        .service
+                        .cannot_listen
+                        .load(Ordering::Relaxed)
+                        .then_some("service-port cannot be opened"),
+                }),
+        }
+    }
+
+    /// Only what a restart may cure. A node that waits for others is alive.
+    fn why_not_alive(&self) -> Option<&'static str> {
+        self.node.get()?.cluster.as_ref()?.hangs().then_some("a thread of this node hangs")
+    }
+
+    /// The answer to GET.
+    pub(super) async fn get(&self, path: &str) -> Reply {
+        let check = |why: Option<&str>| match why {
+            None => Reply::plain(StatusCode::OK, "ok"),
+            Some(why) => Reply::plain(StatusCode::SERVICE_UNAVAILABLE, why),
+        };
+        match (path, self.node.get().cloned()) {
+            ("/", _) => Reply::of("text/html; charset=utf-8", Some(include_str!("page.html").into())),
+            ("/healthz", _) => check(self.why_not_alive()),
+            ("/readyz", _) => check(self.why_not_ready()),
+            ("/metrics", node) => {
+                let is_ready = self.why_not_ready().is_none();
+                let own = self.own.clone();
+                let make = async move {
+                    let Some(node) = node else { return prometheus::text(Source::Loading, is_ready) };
+                    let asked = node.clone();
+                    let text = own.read(move || prometheus::text(Source::Node(&asked), is_ready)).await;
+                    text.unwrap_or_else(|| prometheus::text(Source::Hanging(&node), false))
+                };
+                Reply::of("text/plain; version=0.0.4; charset=utf-8", self.metrics.get(REUSE_MS, make).await)
+            }
+            ("/state.json", None) => check(Some(LOADING)),
+            ("/state.json", Some(node)) => {
+                let nodes = node.cluster.as_ref().map_or(1, |cluster| cluster.view().nodes.len() as u64);
+                let make = page::state(node, self.own.clone(), self.others.clone());
+                Reply::of(
+                    "application/json",
+                    self.state.get(REUSE_MS.max(nodes * REUSE_MS_PER_NODE), make).await,
+                )
+            }
+            _ => {
+                Reply::plain(StatusCode::NOT_FOUND, "not found; there are /, /metrics, /healthz and /readyz")
+            }
+        }
+    }
+}
+
+/// Why no client should be sent to a node that has started. systemd must not wait for this: its next command
+/// may be the one that cures it.
+fn why_of_no_use(node: &Node) -> Option<&'static str> {
+    if node.cluster.is_none() && node.is_replica() {
+        return Some("it only reads a member's directory");
+    }
+    (node.cluster.as_ref()?.view().figures.slots_assigned == 0).then_some("in no cluster that has slots")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_node_that_loads_its_data_is_alive_and_not_ready() {
+        let watched = Watched::default();
+        assert_eq!(watched.get("/healthz").await.status, StatusCode::OK);
+        let ready = watched.get("/readyz").await;
+        assert_eq!(
+            (ready.status, &ready.body[..]),
+            (StatusCode::SERVICE_UNAVAILABLE, &b"loading its data\n"[..])
+        );
+    }
+
+    #[tokio::test]
+    async fn many_askers_share_one_answer() {
+        let reused = Reused::default();
+        let ask = |text: &'static str| reused.get(3_600_000, async move { Some(text.to_owned()) });
+        let both = async { tokio::join!(ask("first"), ask("second")) };
+        let (first, second) = tokio::task::LocalSet::new().run_until(both).await;
+        assert_eq!(first, second);
+    }
+}

@@ -1,0 +1,499 @@
+//! One client's connection: reads requests, runs them, and hands the output to the worker's reply gate. It
+//! runs as a task of one worker and never moves to another.
+//!
+//! A connection that waits (for its output to be sent, for replicas, for the end of a pause) notices when its
+//! client disconnects. Its unsent output is bounded: above a limit no more of its commands are run. Its input
+//! is still read then, up to `client-query-buffer-limit`, because many clients send a whole pipeline before
+//! they read the first reply.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+
+use bytes::BufMut;
+use holdfast_ids::Lsn;
+use holdfast_protocol::resp::RequestParser;
+use tokio::io::AsyncReadExt;
+
+use super::certificate;
+use super::worker::{ConnectedClient, Worker};
+use crate::blocking::{Answer, BlockedRequest};
+use crate::client::forwarding::messages::{Carried, Start};
+use crate::client::session::{ReplyMode, Session};
+use crate::client::stream::{FromClient, ToClient};
+use crate::config::{CertificateUser, Config};
+use crate::platform::sabotage::{self, Switch};
+use crate::platform::{self, ClientStream};
+use crate::request::reply_gate::Outlet;
+use crate::request::{Delay, LaterReply};
+
+/// Input that was read and not yet run.
+mod unread;
+/// Runs the requests that were read.
+mod turn;
+/// Waits, and notices when the client disconnects.
+mod waiting;
+/// Feeds a Redis server that follows this node.
+mod psync;
+/// A session that moves between the members of a replica set.
+mod moving;
+
+use unread::Unread;
+
+/// Room for each read while an incomplete request is waiting for its end, bytes; as in Redis
+/// (PROTO_IOBUF_LEN).
+const READ_BYTES: usize = 16 * 1024;
+/// Room for each read otherwise, bytes: the size of the worker's shared buffer.
+const SHARED_BYTES: usize = 64 * 1024;
+/// A connection with more unsent output than this runs no more commands until some of it was sent.
+const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
+/// The same for a client that has not shown the password: enough for a few errors.
+const UNAUTHENTICATED_OUTPUT_PAUSE_BYTES: usize = 4 * 1024;
+/// Most bytes that such a client may send without completing a command. A login needs two names and a
+/// password.
+const UNAUTHENTICATED_QUERY_BYTES_MAX: usize = 64 * 1024;
+/// How a reply begins that the clients of a replica set do not know.
+const CLUSTER_DOWN: &[u8] = b"-CLUSTERDOWN ";
+
+/// Serves a client until it disconnects, is killed or breaks the protocol.
+pub async fn serve(worker: Rc<Worker>, stream: ClientStream, client: ConnectedClient) {
+    if let Some((input, outlet, start)) = accept(&worker, stream, &client).await {
+        run_session(worker, input, outlet, Carried { start, unread: Vec::new() }).await;
+    }
+}
+
+/// Does the TLS handshake, if there is one. `None`: it has failed, or the client was killed.
+pub async fn accept(
+    worker: &Worker,
+    stream: ClientStream,
+    client: &ConnectedClient,
+) -> Option<(FromClient, Rc<Outlet>, Start)> {
+    let info = &client.info;
+    let killed = async {
+        while !info.killed.load(Ordering::Acquire) {
+            info.wake.received().await;
+        }
+    };
+    let certificate = tokio::select! {
+        biased;
+        done = platform::handshake(&stream) => match done {
+            Ok(certificate) => certificate,
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                let why = format!("the TLS handshake has failed: {error}");
+                worker.node.refused_logins.add(info.address, "", &why, platform::monotonic_ms());
+                return None;
+            }
+            // Health checks only connect.
+            Err(_) => return None,
+        },
+        () = killed => return None,
+    };
+    let (input, output) = platform::split(stream);
+    info.socket.get_or_init(|| output.observer());
+    let kind = worker.node.config.snapshot().tls_auth_clients_user;
+    let shown = certificate.filter(|_| kind != CertificateUser::Off);
+    let start = Start::New(shown.map(|shown| certificate::user_names(&shown, kind)));
+    Some((FromClient::Socket(input), Outlet::new(ToClient::Socket(output), info.clone()), start))
+}
+
+/// Runs the client's requests on this node. Returns what is to go on elsewhere if the session was recalled,
+/// and `None` if the connection has ended.
+pub async fn run_session(
+    worker: Rc<Worker>,
+    input: FromClient,
+    outlet: Rc<Outlet>,
+    Carried { start, unread }: Carried,
+) -> Option<(FromClient, Carried)> {
+    let session = Session::new(outlet.info.clone(), worker.node.new_login());
+    let (parser, unread) = (RequestParser::default(), Unread::of(unread));
+    let mut connection = Connection { worker, input, outlet, session, parser, unread, input_is_over: false };
+    let ended = match connection.begin(start) {
+        Ok(()) => connection.run().await,
+        Err(error) => Err(error),
+    };
+    let Connection { worker, input, outlet, mut session, .. } = connection;
+    let (node, info) = (&worker.node, &outlet.info);
+    if let Err(error) = &ended
+        && !matches!(
+            error.kind(),
+            io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe | io::ErrorKind::UnexpectedEof
+        )
+    {
+        tracing::debug!(client = info.id, %error, "client connection failed");
+    }
+    if info.is_over_output_limit.load(Ordering::Relaxed) {
+        node.stats.output_limit_disconnections.add(1);
+    }
+    outlet.close();
+    session.transaction = None;
+    session.unwatch_all(node.store.slots());
+    session.unsubscribe_all(&node.channels);
+    if let Ok(Some(carried)) = ended {
+        return Some((input, *carried));
+    }
+    outlet.hang_up();
+    node.monitors.remove(info);
+    info.killed.store(true, Ordering::Relaxed);
+    node.tracking.end(info.id);
+    None
+}
+
+struct Connection {
+    worker: Rc<Worker>,
+    input: FromClient,
+    outlet: Rc<Outlet>,
+    session: Session,
+    parser: RequestParser,
+    /// While this is empty, input is read into the worker's shared buffer, so that an idle connection needs
+    /// no memory for it.
+    unread: Unread,
+    /// Nothing more is read: the client has closed its side, or is being disconnected.
+    input_is_over: bool,
+}
+
+/// What woke the connection's task.
+enum Event {
+    Read(usize),
+    Woken,
+    /// There is no input, and the session is to leave this node.
+    Recalled,
+}
+
+/// What follows when the requests that were read cannot go on.
+#[derive(PartialEq, Eq)]
+enum Then {
+    Read,
+    /// The connection is closed once its output is sent.
+    Close,
+    /// The session leaves this node.
+    Leave,
+}
+
+impl Connection {
+    async fn run(&mut self) -> io::Result<Option<Box<Carried>>> {
+        // Bytes that were run since the worker's other clients had their turn.
+        let mut bytes_run = 0;
+        self.widen_after_login();
+        if !self.unread.is_empty() {
+            self.session.info.wake.send();
+        }
+        while !self.input_is_over {
+            self.take_in_mail().await?;
+            let count = match self.event().await? {
+                Event::Read(0) => break,
+                Event::Read(count) => count,
+                Event::Recalled => return Box::pin(self.leave()).await,
+                Event::Woken if !self.session.follow_users(&self.worker.node.users) => break,
+                Event::Woken => {
+                    self.drain_below(OUTPUT_PAUSE_BYTES).await?;
+                    if self.unread.is_empty() {
+                        continue;
+                    }
+                    0
+                }
+            };
+            self.worker.node.stats.count_read(count);
+            // Messages that arrived before this input are sent before its replies.
+            self.take_some_mail();
+            match self.run_unread().await? {
+                Then::Read => {}
+                Then::Leave => return Box::pin(self.leave()).await,
+                Then::Close => {
+                    if self.session.follower.has_asked {
+                        Box::pin(self.feed()).await?;
+                    }
+                    break;
+                }
+            }
+            bytes_run += count;
+            if bytes_run >= SHARED_BYTES {
+                // More input is probably waiting. The worker's other clients go first.
+                bytes_run = 0;
+                tokio::task::yield_now().await;
+                if self.session.info.stay.is_recalled() {
+                    return Box::pin(self.leave()).await;
+                }
+            }
+        }
+        self.input_is_over = true;
+        self.drain_below(0).await.map(|()| None)
+    }
+
+    /// Waits for input, or until another task wakes this one. The input is in `unread` or in the worker's
+    /// shared buffer, and must be run before this task waits for anything else.
+    async fn event(&mut self) -> io::Result<Event> {
+        let Self { worker, input, unread, session, .. } = self;
+        let most = if session.login.is_authenticated { usize::MAX } else { READ_BYTES };
+        poll_fn(|context| {
+            let mut shared = worker.input.borrow_mut();
+            let buffer = match unread.is_empty() {
+                true => {
+                    if shared.capacity() < SHARED_BYTES {
+                        shared.reserve(SHARED_BYTES);
+                    }
+                    &mut *shared
+                }
+                false => unread.with_room(READ_BYTES),
+            };
+            if let Poll::Ready(read) = pin!(input.read_buf(&mut buffer.limit(most))).poll(context) {
+                return Poll::Ready(read.map(Event::Read));
+            }
+            match session.info.wake.poll_received(context) {
+                Poll::Ready(()) => Poll::Ready(Ok(Event::Woken)),
+                Poll::Pending if session.info.stay.is_recalled() => Poll::Ready(Ok(Event::Recalled)),
+                Poll::Pending => Poll::Pending,
+            }
+        })
+        .await
+    }
+
+    /// Runs all complete requests that were read. A recalled session leaves where it would have to wait.
+    async fn run_unread(&mut self) -> io::Result<Then> {
+        loop {
+            let reason = self.run_requests();
+            self.widen_after_login();
+            self.submit();
+            match reason {
+                StopReason::NeedInput => {
+                    self.session.info.query_buffer_bytes.store(self.unread.len(), Ordering::Relaxed);
+                    if !self.unread.is_empty() {
+                        self.session.info.note_activity();
+                    }
+                    self.check_query_buffer()?;
+                    return Ok(Then::Read);
+                }
+                StopReason::Close => return Ok(Then::Close),
+                // The worker's other clients go first, and the reply gate writes the log and sends the
+                // replies.
+                StopReason::EndOfTurn => tokio::task::yield_now().await,
+                StopReason::OwnMessage => {
+                    self.wait_until_published().await?;
+                    self.take_in_mail().await?;
+                }
+                StopReason::OutputIsFull => {
+                    self.check_output_limit()?;
+                    let max = output_max(&self.session, &self.worker.node.config.snapshot());
+                    self.drain_below(max / 2).await?;
+                }
+                StopReason::Later(LaterReply { reply, row, ends_with_client, is_wanted }, unrun) => {
+                    let waited = self.while_connected(reply, ends_with_client, unrun.is_some()).await?;
+                    let answer = match waited {
+                        Ok(answer) => answer,
+                        Err(then) => {
+                            self.session.info.replica_wait.done();
+                            self.run_again(is_wanted);
+                            return Ok(then);
+                        }
+                    };
+                    self.unread.run(unrun.unwrap_or(0));
+                    let Answer { mut bytes, point } = answer;
+                    if point.lsn > Lsn::ZERO && self.worker.node.store.log().positions().has_dropped(point) {
+                        return Err(disconnected());
+                    }
+                    let is_down = self.worker.node.replica_set().is_some() && bytes.starts_with(CLUSTER_DOWN);
+                    // Only the tools send CLUSTER to a member, and they know this error.
+                    if is_down && !row.spec().name.starts_with("cluster") {
+                        bytes.splice(..CLUSTER_DOWN.len(), *b"-MASTERDOWN ");
+                    }
+                    self.worker.node.stats.count_late_reply(row, &bytes);
+                    if is_down && self.session.info.is_of_service_port {
+                        // It is not known what has come of the request, and a close says just that.
+                        return Ok(Then::Close);
+                    }
+                    if is_wanted {
+                        let mut output = self.outlet.output.borrow_mut();
+                        output.bytes.extend_from_slice(&bytes);
+                        output.gate(point.lsn);
+                    }
+                }
+                StopReason::Blocked(mut waiting, length) => {
+                    let waits = Box::pin(async move { (waiting.wait().await, waiting) });
+                    let (answer, waiting) = match self.while_connected(waits, true, false).await? {
+                        Ok(ended) => ended,
+                        Err(then) => return Ok(then),
+                    };
+                    match answer {
+                        Some(answer) => {
+                            self.unread.run(length);
+                            // Checked here once. The gate itself notices later truncations of the log.
+                            if self.worker.node.store.log().positions().has_dropped(answer.point) {
+                                return Err(disconnected());
+                            }
+                            waiting.count_error(&answer.bytes);
+                            if waiting.is_wanted {
+                                let mut output = self.outlet.output.borrow_mut();
+                                output.bytes.extend_from_slice(&answer.bytes);
+                                let is_ungated = sabotage::is_on(Switch::BlockedClientsNotGated);
+                                output.gate(if is_ungated { Lsn::ZERO } else { answer.point.lsn });
+                                self.worker.gate.submit_first(&self.outlet);
+                            }
+                        }
+                        None => {
+                            self.session.queue_position = Some(waiting.queue_position());
+                            self.run_again(waiting.is_wanted);
+                            if self.session.info.stay.is_recalled() {
+                                return Ok(Then::Leave);
+                            }
+                        }
+                    }
+                }
+                StopReason::RetryAfter(released) => {
+                    // A client that closed its side earlier may still be reading replies, and this wait has
+                    // an end.
+                    let ends_with_client = !self.input_is_over;
+                    if let Err(then) = self.while_connected(released, ends_with_client, true).await? {
+                        return Ok(then);
+                    }
+                }
+            }
+        }
+    }
+
+    fn widen_after_login(&self) {
+        if let FromClient::Forwarded(channel) = &self.input
+            && self.session.login.is_authenticated
+        {
+            channel.widen();
+        }
+    }
+
+    /// The request that has waited is going to run again. CLIENT REPLY SKIP still counts for it.
+    fn run_again(&mut self, is_wanted: bool) {
+        if !is_wanted && self.session.reply_mode == ReplyMode::On {
+            self.session.reply_mode = ReplyMode::Skip;
+        }
+    }
+
+    /// Disconnects a client that goes on sending without ending its command, as Redis does.
+    fn check_query_buffer(&self) -> io::Result<()> {
+        let bytes = self.unread.len();
+        if bytes == 0 {
+            return Ok(());
+        }
+        let client = self.session.info.address;
+        if !self.session.login.is_authenticated {
+            if bytes <= UNAUTHENTICATED_QUERY_BYTES_MAX {
+                return Ok(());
+            }
+            // No warning, so that strangers cannot fill the log.
+            tracing::debug!(%client, bytes, "closing a client that sends much without the password");
+            return Err(disconnected());
+        }
+        let limit = self.worker.node.config.snapshot().client_query_buffer_limit;
+        if bytes <= limit {
+            return Ok(());
+        }
+        self.worker.node.stats.input_limit_disconnections.add(1);
+        tracing::warn!(%client, bytes, limit, "closing a client whose unread commands exceed client-query-buffer-limit");
+        Err(disconnected())
+    }
+
+    /// Disconnects a client whose replies are larger than the hard limit, as Redis does.
+    fn check_output_limit(&self) -> io::Result<()> {
+        let limit = self.worker.node.config.snapshot().client_output_buffer_limit.normal.hard_bytes;
+        let bytes = self.outlet.output.borrow().pending();
+        if limit == 0 || bytes <= limit {
+            return Ok(());
+        }
+        let client = self.session.info.address;
+        self.session.info.kill_for_output();
+        tracing::warn!(%client, bytes, limit, "closing a client whose replies exceed the hard client-output-buffer-limit");
+        Err(disconnected())
+    }
+
+    /// Moves messages from other clients into the output, a little at a time. The rest stays in the mailbox,
+    /// in memory that it shares with other receivers.
+    async fn take_in_mail(&mut self) -> io::Result<()> {
+        while self.take_some_mail() {
+            self.drain_below(OUTPUT_PAUSE_BYTES).await?;
+        }
+        Ok(())
+    }
+
+    /// Moves some messages into the output. `false`: there were none, or the client must take some of its
+    /// output first.
+    fn take_some_mail(&mut self) -> bool {
+        const MAIL_BYTES: usize = 64 << 10;
+        if self.session.info.mail.bytes() == 0
+            || self.outlet.output.borrow().pending() > OUTPUT_PAUSE_BYTES
+            || !self.may_stay()
+        {
+            return false;
+        }
+        let mail = &self.session.info.mail;
+        {
+            let mut output = self.outlet.output.borrow_mut();
+            self.worker.gate.lend_buffer(&mut output);
+            mail.take(MAIL_BYTES, self.session.protocol, &mut output.bytes);
+            output.gate_in_order();
+        }
+        self.submit();
+        true
+    }
+
+    /// Ends a connection that listens or is blocked if a change of the users says so, or may have said so.
+    fn may_stay(&mut self) -> bool {
+        let node = &self.worker.node;
+        let knows_users =
+            node.cluster.as_ref().is_none_or(|cluster| cluster.knew_users_at(platform::monotonic_ns()));
+        let may_stay = knows_users && self.session.follow_users(&node.users);
+        if !may_stay {
+            self.session.info.kill();
+        }
+        may_stay
+    }
+
+    fn submit(&self) {
+        let mut output = self.outlet.output.borrow_mut();
+        for (lsn, published) in std::mem::take(&mut output.published) {
+            output.unpublished_bytes += published.memory_bytes();
+            self.worker.gate.hold_message(lsn, published, Rc::downgrade(&self.outlet));
+        }
+        // Also without a byte to send (CLIENT REPLY OFF): the gate has the log written up to what the client
+        // has changed.
+        if output.pending() > 0 || output.first_held_lsn().is_some() {
+            self.worker.gate.submit(&self.outlet);
+        } else {
+            self.worker.gate.return_buffer(&mut output);
+        }
+    }
+}
+
+/// The most unsent output, in bytes, with which further commands of this client are run.
+fn output_max(session: &Session, config: &Config) -> usize {
+    match config.client_output_buffer_limit.normal.hard_bytes {
+        _ if !session.login.is_authenticated => UNAUTHENTICATED_OUTPUT_PAUSE_BYTES,
+        0 => OUTPUT_PAUSE_BYTES,
+        limit => limit.min(OUTPUT_PAUSE_BYTES),
+    }
+}
+
+/// Ends the connection without a line in the log.
+fn disconnected() -> io::Error {
+    io::ErrorKind::BrokenPipe.into()
+}
+
+/// Why [`Connection::run_requests`] stopped.
+enum StopReason {
+    /// No complete request is left.
+    NeedInput,
+    /// The connection is to be closed once its output is sent.
+    Close,
+    /// The connection has used up its turn: the worker's other clients are served first.
+    EndOfTurn,
+    /// No more is run until some output was sent.
+    OutputIsFull,
+    /// The client gets a message that its last request has published. That comes before the next reply.
+    OwnMessage,
+    /// The reply to a request comes later. With a length in bytes, the request counts as run only then, and
+    /// may run again on another master. Otherwise it has run.
+    Later(LaterReply, Option<usize>),
+    /// The next request, of this length in bytes, is blocked until there is something to take. It counts as
+    /// run once it has its answer.
+    Blocked(Box<BlockedRequest>, usize),
+    /// The next request may not run before this future ends (CLIENT PAUSE, a handover).
+    RetryAfter(Delay),
+}

@@ -1,0 +1,200 @@
+//! A session that moves between the members of a replica set: what it takes along, and how it goes on.
+
+use std::io;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+
+use holdfast_ids::{DatabaseId, Epoch};
+use holdfast_protocol::command_table::resolve;
+use holdfast_protocol::resp::Protocol;
+use serde_bytes::ByteBuf;
+
+use super::{Connection, disconnected};
+use crate::acl::User;
+use crate::client::forwarding::messages::{
+    Carried, MovedLogin, MovedSession, MovedTransaction, MovedWait, Start,
+};
+use crate::client::pubsub::SubscriptionKind;
+use crate::client::session::{Proof, QueuePosition, QueuedCommand, ReplyMode, Session, Transaction};
+use crate::client::stream::FromClient;
+use crate::node::{Node, permission};
+use crate::platform;
+use crate::platform::sabotage::{self, Switch};
+
+/// In the order of their numbers in [`MovedSession::reply_mode`].
+const REPLY_MODES: [ReplyMode; 4] = [ReplyMode::On, ReplyMode::Off, ReplyMode::SkipNext, ReplyMode::Skip];
+/// Pause between two looks at messages that wait for the log.
+const CHECK_PERIOD_MS: u64 = 1;
+
+impl Connection {
+    /// Makes the session what `start` says.
+    ///
+    /// # Errors
+    /// When a moved session cannot go on as it was.
+    pub(super) fn begin(&mut self, start: Start) -> io::Result<()> {
+        let (node, session) = (&self.worker.node, &mut self.session);
+        match start {
+            Start::New(names) => {
+                names.iter().for_each(|it| permission::log_in_by_certificate(node, session, it))
+            }
+            Start::Moved(moved) => resume(node, session, *moved).map_err(|why| {
+                tracing::debug!(client = session.info.id, why, "a connection that has moved is closed");
+                disconnected()
+            })?,
+        }
+        Ok(())
+    }
+
+    /// Ends the session on this node, between two commands, when the client has all replies and messages.
+    /// `None`: it cannot move, and its connection is closed.
+    pub(super) async fn leave(&mut self) -> io::Result<Option<Box<Carried>>> {
+        let (node, info) = (self.worker.node.clone(), self.session.info.clone());
+        // Their publishers are told that this subscriber has got them. The successor may recall it before
+        // this node knows that it has become a replica; its slots are closed by then.
+        while self.session.subscriptions.count() > 0
+            && (node.is_replica() || !node.store.slots().are_open_to_commands())
+            && node.service.workers_with_messages.load(Acquire) > 0
+        {
+            platform::sleep_ms(CHECK_PERIOD_MS).await;
+            self.check_connected()?;
+        }
+        let mut moved = describe(&self.session);
+        self.session.unsubscribe_all(&node.channels);
+        self.take_in_mail().await?;
+        if !sabotage::is_on(Switch::RepliesLeftBehind) {
+            self.drain_below(0).await?;
+            // A request whose reply is not wanted has changed something, too.
+            while self.outlet.output.borrow().waits_for_log() {
+                platform::sleep_ms(CHECK_PERIOD_MS).await;
+                self.check_connected()?;
+            }
+        }
+        if !info.can_move() || self.session.backup.is_some() || !self.session.follow_users(&node.users) {
+            return Ok(None);
+        }
+        moved.login = login_of(&self.session);
+        let mut unread = self.unread.as_slice().to_vec();
+        if let FromClient::Forwarded(channel) = &self.input {
+            unread.extend(channel.take_rest());
+        }
+        info.query_buffer_bytes.store(0, Relaxed);
+        Ok(Some(Box::new(Carried { start: Start::Moved(Box::new(moved)), unread })))
+    }
+}
+
+fn words<'a>(words: impl IntoIterator<Item = &'a Box<[u8]>>) -> Vec<ByteBuf> {
+    words.into_iter().map(|word| ByteBuf::from(word.to_vec())).collect()
+}
+
+fn boxed<C: FromIterator<Box<[u8]>>>(words: Vec<ByteBuf>) -> C {
+    words.into_iter().map(ByteBuf::into_boxed_slice).collect()
+}
+
+fn passwords_of(user: &User) -> Option<Vec<String>> {
+    (!user.needs_no_password()).then(|| user.passwords.clone())
+}
+
+fn login_of(Session { login, .. }: &Session) -> Option<MovedLogin> {
+    login
+        .is_authenticated
+        .then(|| MovedLogin { user: login.user.name.to_string(), passwords: passwords_of(&login.user) })
+}
+
+/// Everything but the login, which may still change.
+fn describe(session: &Session) -> MovedSession {
+    let info = &session.info;
+    let library = info.library.lock().clone();
+    let is_watching = !session.watching.keys.is_empty() || session.watching.flag.load(Acquire);
+    MovedSession {
+        epoch: info.stay.epoch().unwrap_or_default().0,
+        login: None,
+        is_resp3: session.protocol == Protocol::Resp3,
+        database: session.database().0,
+        name: info.name.lock().clone().into(),
+        library: (library.0.into(), library.1.into()),
+        reply_mode: (0..).zip(REPLY_MODES).find(|(_, it)| *it == session.reply_mode).map_or(0, |it| it.0),
+        no_touch: session.no_touch,
+        no_evict: info.no_evict.load(Relaxed),
+        transaction: session.transaction.as_ref().map(|transaction| MovedTransaction {
+            queue: transaction.queue.iter().map(|command| words(&command.arguments)).collect(),
+            failed: transaction.failed,
+            selected: transaction.selected.map(|database| database.0),
+        }),
+        has_watched: is_watching && !sabotage::is_on(Switch::WatchForgottenInMove),
+        subscriptions: SubscriptionKind::ALL.map(|kind| words(session.subscriptions.of(kind))),
+        blocked: session.queue_position.as_ref().map(|position| MovedWait {
+            left_ms: position.deadline_ms.map(|at_ms| at_ms.saturating_sub(platform::monotonic_ms())),
+            arguments: position.arguments.as_deref().map(words),
+        }),
+    }
+}
+
+fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Result<(), &'static str> {
+    let info = session.info.clone();
+    if let Some(login) = &moved.login {
+        log_in(node, session, login)?;
+    }
+    if u16::from(moved.database) >= node.databases.count {
+        return Err("this member has fewer databases");
+    }
+    session.select(DatabaseId(moved.database));
+    session.set_protocol(if moved.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
+    session.set_name(&moved.name);
+    *info.library.lock() = (moved.library.0.into_vec(), moved.library.1.into_vec());
+    session.reply_mode = *REPLY_MODES.get(usize::from(moved.reply_mode)).ok_or("unknown reply mode")?;
+    session.no_touch = moved.no_touch;
+    info.no_touch.store(moved.no_touch, Relaxed);
+    info.no_evict.store(moved.no_evict, Relaxed);
+    session.transaction = moved.transaction.map(transaction_of).transpose()?;
+    session.watching.flag.store(moved.has_watched, Release);
+    session.share_transaction_size();
+    session.queue_position = moved.blocked.map(|wait| QueuePosition {
+        number: node.next_queue_number(),
+        deadline_ms: wait.left_ms.map(|ms| platform::monotonic_ms().saturating_add(ms)),
+        arguments: wait.arguments.map(boxed),
+    });
+    for (kind, names) in SubscriptionKind::ALL.into_iter().zip(&moved.subscriptions) {
+        for name in names {
+            if !session.login.user.may_hear(name, kind == SubscriptionKind::Pattern) {
+                return Err("its user may no longer hear a channel");
+            }
+            if session.subscriptions.add(kind, name) {
+                node.channels.subscribe(kind, name, &info);
+            }
+        }
+    }
+    session.share_subscription_counts();
+    let is_late =
+        session.subscriptions.count() > 0 && !node.service.arrivals.count_subscriber(Epoch(moved.epoch));
+    if is_late && !sabotage::is_on(Switch::ArrivalsNotAwaited) {
+        return Err("the subscriber may have missed a message");
+    }
+    Ok(())
+}
+
+fn log_in(node: &Node, session: &mut Session, login: &MovedLogin) -> Result<(), &'static str> {
+    let (is_sure, table) = (node.is_sure_of_users(), node.users.table());
+    // CLIENT KILL USER does not reach a session between two masters, so one whose user is off ends here.
+    let is_same = |user: &User| passwords_of(user) == login.passwords && user.is_on();
+    let user = table.get(login.user.as_bytes()).filter(|user| is_same(user)).ok_or("its user has changed")?;
+    let proof = match &login.passwords {
+        None => Proof::Password("".into()),
+        Some(hashes) => {
+            hashes.first().map_or(Proof::Certificate, |hash| Proof::Password(hash.as_str().into()))
+        }
+    };
+    session.log_in(&table, user, (!is_sure).then_some(proof));
+    Ok(())
+}
+
+fn transaction_of(moved: MovedTransaction) -> Result<Transaction, &'static str> {
+    let selected = moved.selected.map(DatabaseId);
+    let mut transaction = Transaction { failed: moved.failed, selected, ..Transaction::default() };
+    for command in moved.queue {
+        let words: Vec<&[u8]> = command.iter().map(|word| &word[..]).collect();
+        let resolved = words.first().and_then(|_| resolve(&words).ok());
+        let (id, _) = resolved.ok_or("this member does not know a queued command")?;
+        transaction.queued_bytes += QueuedCommand::memory_bytes(&words);
+        transaction.queue.push(QueuedCommand { id, arguments: boxed(command) });
+    }
+    Ok(transaction)
+}

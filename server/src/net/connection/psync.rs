@@ -1,0 +1,284 @@
+//! A connection whose client has sent PSYNC or SYNC: it is sent a file and then the stream (`feed/`), and
+//! only says how far it has come.
+
+use std::collections::VecDeque;
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+
+use holdfast_protocol::command_table::CommandId;
+use holdfast_protocol::command_table::arguments::is;
+use holdfast_protocol::resp::Limits;
+use holdfast_storage::log::{LogHealth, ReplyPoint};
+use holdfast_storage::number::parse_i64;
+
+use super::{Connection, Then, disconnected};
+use crate::acl::Subject;
+use crate::node::Node;
+use crate::platform;
+use crate::psync::replicas::{FOLLOWERS_MAX, Follower, Place};
+use crate::psync::{Feed, make_file, safe_lsn};
+
+/// Pause between two looks at a log that has nothing new.
+const IDLE_MS: u64 = 10;
+/// A follower's place is noted in the log after this time, or after this many bytes of the stream.
+const NOTE_MS: u64 = 10_000;
+const NOTE_BYTES: u64 = 16 << 20;
+/// Most places that are remembered until the follower has come to them.
+const SENT_MAX: usize = 4096;
+
+/// The state of a connection that feeds.
+struct Feeding<'c> {
+    connection: &'c mut Connection,
+    node: Arc<Node>,
+    follower: Follower,
+    /// Places that were sent, and to which the follower has not come yet.
+    sent: VecDeque<Place>,
+    /// Nothing more is sent when the log is in another era.
+    era: u64,
+}
+
+impl Connection {
+    /// Feeds the client until it leaves or its stream ends.
+    pub(super) async fn feed(&mut self) -> io::Result<()> {
+        let (node, client) = (self.worker.node.clone(), self.session.info.id);
+        let address = SocketAddr::new(self.session.info.address.ip(), self.session.follower.port);
+        let place = Place { offset: 0, lsn: node.store.log().positions().written_lsn() };
+        let follower =
+            Follower { address, id: None, place, is_online: false, heard_ms: platform::monotonic_ms() };
+        let era = node.store.log().positions().era();
+        let mut feeding =
+            Feeding { connection: self, node: node.clone(), follower, sent: VecDeque::new(), era };
+        if !node.followers.set(client, &feeding.follower) {
+            return feeding.refuse(&format!("this node has {FOLLOWERS_MAX} followers already")).await;
+        }
+        let fed = feeding.run().await;
+        node.followers.remove(client);
+        if let Err(error) = &fed {
+            tracing::info!(follower = %address, why = %error, "a follower's connection has ended");
+        }
+        fed
+    }
+}
+
+/// Runs work that may wait for a slot or a disk on another thread.
+async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    platform::spawn_blocking(work).await.map_err(|error| io::Error::other(error.to_string()))
+}
+
+impl Feeding<'_> {
+    async fn run(&mut self) -> io::Result<()> {
+        let (node, follower) = (self.node.clone(), self.follower.address);
+        node.followers.keep_log(&node.store, node.config.snapshot().wal_retain_size);
+        let wanted = self.connection.session.follower.goes_on_at.clone();
+        if let Some((id, next @ 1..)) = wanted {
+            match self.keep_waiting(aside(move || Feed::resume(node, &id, next as u64 - 1))).await?? {
+                Ok(feed) => {
+                    tracing::info!(%follower, lsn = feed.place.lsn.0, "a follower goes on where it was");
+                    self.send(format!("+CONTINUE {}\r\n", feed.id).as_bytes()).await?;
+                    self.follower.is_online = true;
+                    return self.stream(feed).await;
+                }
+                Err(why) => tracing::info!(%follower, %why, "a follower needs a new file"),
+            }
+        }
+        match self.send_file().await? {
+            Some(feed) => self.stream(feed).await,
+            None => Ok(()),
+        }
+    }
+
+    /// A follower tries again after LOADING, whatever the rest says.
+    async fn refuse(&mut self, why: &str) -> io::Result<()> {
+        self.send(format!("-LOADING There is no copy now: {why}\r\n").as_bytes()).await
+    }
+
+    /// Returns the stream that follows the file, if one is wanted.
+    async fn send_file(&mut self) -> io::Result<Option<Feed>> {
+        let (node, wishes) = (self.node.clone(), self.connection.session.follower.clone());
+        let (is_file_only, has_psync) = (wishes.is_file_only, wishes.goes_on_at.is_some());
+        let turn = self.keep_waiting(node.followers.making_file.clone().acquire_owned()).await?;
+        let waiting = Arc::new(());
+        let is_waited_for = Arc::downgrade(&waiting);
+        let making = aside(move || {
+            let _turn = turn;
+            let (began_ms, (why, until_ms)) =
+                (platform::monotonic_ms(), node.followers.failure.lock().clone());
+            if began_ms < until_ms {
+                return Err(why);
+            }
+            make_file(&*node, &wishes, || is_waited_for.strong_count() > 0).map_err(|why| {
+                let took_ms = platform::monotonic_ms() - began_ms;
+                *node.followers.failure.lock() =
+                    (why.to_string(), began_ms + took_ms + (4 * took_ms).min(60_000));
+                why.to_string()
+            })
+        });
+        let mut file = match self.keep_waiting(making).await?? {
+            Ok(file) => file,
+            Err(why) => return self.refuse(&why).await.map(|()| None),
+        };
+        let (node, ReplyPoint { lsn, .. }) = (self.node.clone(), file.point);
+        self.keep_waiting(async {
+            while safe_lsn(&*node) < lsn {
+                platform::sleep_ms(IDLE_MS).await;
+            }
+        })
+        .await?;
+        let (feed, bytes) = (Feed::new(node, file.place()), file.length());
+        let client = &self.connection.session.info;
+        tracing::info!(client = %client.address, user = %client.user.lock(), bytes, lsn = lsn.0, "all data are sent as a file");
+        self.follower.place = feed.place;
+        let answer = if has_psync { format!("+FULLRESYNC {} 0\r\n", feed.id) } else { String::new() };
+        self.send(format!("{answer}${bytes}\r\n").as_bytes()).await?;
+        loop {
+            let piece;
+            (piece, file) = aside(move || (file.next_piece(), file)).await?;
+            match piece? {
+                piece if piece.is_empty() => return Ok((!is_file_only).then_some(feed)),
+                piece => self.send(&piece).await?,
+            }
+        }
+    }
+
+    async fn stream(&mut self, mut feed: Feed) -> io::Result<()> {
+        (self.follower.id, self.follower.place) = (Some(feed.id.clone()), feed.place);
+        let (mut noted_ms, mut noted) = (0, feed.place);
+        // After SYNC a client says nothing, so what was sent counts.
+        let is_silent = self.connection.session.follower.goes_on_at.is_none();
+        loop {
+            // A former master may have records that its shard has given up, until it has met its successor.
+            let is_adrift = self
+                .node
+                .peers()
+                .and_then(|peers| peers.master_link())
+                .is_some_and(|link| !link.state.is_up());
+            let safe = if is_adrift { feed.place.lsn } else { safe_lsn(&*self.node) };
+            let (now_ms, place) = (platform::monotonic_ms(), self.follower.place);
+            let is_note_due =
+                noted_ms == 0 || now_ms >= noted_ms + NOTE_MS || place.offset >= noted.offset + NOTE_BYTES;
+            let mut commands = Ok(Vec::new());
+            if is_note_due || feed.place.lsn < safe {
+                if is_note_due {
+                    (noted_ms, noted) = (now_ms, place);
+                }
+                (commands, feed) = aside(move || {
+                    if is_note_due {
+                        feed.write_note(place);
+                    }
+                    (feed.read(safe, u64::MAX), feed)
+                })
+                .await?;
+            }
+            let commands = commands.map_err(io::Error::other)?;
+            if commands.is_empty() {
+                let idle = Box::pin(platform::sleep_ms(IDLE_MS));
+                if self.connection.while_connected(idle, true, true).await? == Err(Then::Leave) {
+                    // It connects again, and goes on at the next master.
+                    return Err(disconnected());
+                }
+                self.listen()?;
+                continue;
+            }
+            self.send(&commands).await?;
+            if is_silent {
+                (self.follower.place, self.follower.is_online) = (feed.place, true);
+            } else if self.sent.len() < SENT_MAX {
+                self.sent.push_back(feed.place);
+            }
+        }
+    }
+
+    /// Waits for the work, and tells the client each second that the node lives.
+    async fn keep_waiting<T>(&mut self, work: impl Future<Output = T>) -> io::Result<T> {
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                done = &mut work => return Ok(done),
+                () = platform::sleep_ms(1000) => self.send(b"\n").await?,
+            }
+        }
+    }
+
+    /// Sends bytes. Gives up on a client that neither takes any nor says anything for `repl-timeout`.
+    async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.listen()?;
+        {
+            let mut output = self.connection.outlet.output.borrow_mut();
+            output.bytes.extend_from_slice(bytes);
+            output.gate_in_order();
+        }
+        self.connection.submit();
+        let (mut moved_ms, mut pending) = (platform::monotonic_ms(), usize::MAX);
+        loop {
+            tokio::select! {
+                biased;
+                drained = self.connection.drain_below(0) => return drained,
+                () = platform::sleep_ms(1000) => self.listen()?,
+            }
+            let (now_ms, left) = (platform::monotonic_ms(), self.connection.outlet.output.borrow().pending());
+            if std::mem::replace(&mut pending, left) != left {
+                moved_ms = now_ms;
+            }
+            if now_ms > moved_ms.max(self.follower.heard_ms) + 1000 * self.node.config.snapshot().repl_timeout
+            {
+                return Err(io::Error::other("it has taken nothing for repl-timeout"));
+            }
+        }
+    }
+
+    /// Reads what the follower has said.
+    ///
+    /// # Errors
+    /// When it must be sent nothing more.
+    fn listen(&mut self) -> io::Result<()> {
+        let (connection, follower) = (&mut *self.connection, &mut self.follower);
+        if connection.input_is_over || !connection.may_stay() {
+            return Err(disconnected());
+        }
+        if self.node.store.log().positions().era() != self.era {
+            return Err(io::Error::other("this node has another role now"));
+        }
+        if follower.id.is_none() && self.node.store.log().health() == LogHealth::NoSpace {
+            return Err(io::Error::other("the log needs the disk space of its file"));
+        }
+        let session = &connection.session;
+        if !session.login.needs_no_check() {
+            let id = if session.follower.goes_on_at.is_some() { CommandId::Psync } else { CommandId::Sync };
+            let subject = Subject { id, spec: id.spec(), words: &[b""], database: session.database() };
+            session
+                .login
+                .user
+                .check(&subject)
+                .map_err(|_| io::Error::other("its user has lost the right"))?;
+        }
+        connection.session.info.note_activity();
+        let (mut at, limits) = (0, Limits::default());
+        while let Some(request) = connection
+            .parser
+            .next(connection.unread.as_slice(), &mut at, &limits)
+            .map_err(|_| disconnected())?
+        {
+            at += request.length();
+            if let [name, what, offset, ..] = request.arguments()
+                && is(name, "REPLCONF")
+                && is(what, "ACK")
+                && let Some(offset @ 0..) = parse_i64(offset)
+            {
+                follower.is_online = follower.id.is_some();
+                while let Some(place) = self.sent.pop_front_if(|place| place.offset <= offset as u64) {
+                    follower.place = place;
+                }
+            }
+        }
+        if at > 0 {
+            follower.heard_ms = platform::monotonic_ms();
+            connection.unread.run(at);
+        }
+        self.node.followers.set(connection.session.info.id, follower);
+        Ok(())
+    }
+}

@@ -1,0 +1,142 @@
+//! Runs the requests that a connection has read, until its turn is over.
+
+use std::sync::atomic::Ordering;
+
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::resp::{Batch, ReplyWriter};
+use holdfast_storage::slots::prefetch_batch::{MemberWords, Members, prefetch_members};
+
+use super::{Connection, OUTPUT_PAUSE_BYTES, SHARED_BYTES, StopReason, output_max};
+use crate::client::client_memory;
+use crate::net::worker::Worker;
+use crate::request::{Outcome, RunScratch};
+
+impl Connection {
+    pub(super) fn run_requests(&mut self) -> StopReason {
+        let mut output = self.outlet.output.borrow_mut();
+        let mut scratch = self.worker.scratch.borrow_mut();
+        let mut shared = self.worker.input.borrow_mut();
+        self.session.info.query_buffer_bytes.store(self.unread.len(), Ordering::Relaxed);
+        client_memory::keep_to_limit(&self.worker.node.clients, scratch.config(), &self.session.info);
+        scratch.begin_turn();
+        if !scratch.follow_users(&self.worker.node, &mut self.session)
+            || self.session.info.killed.load(Ordering::Relaxed)
+        {
+            // The next client's input is read into the same buffer.
+            shared.clear();
+            return StopReason::Close;
+        }
+        let bytes = if self.unread.is_empty() { &*shared } else { self.unread.as_slice() };
+        self.worker.gate.lend_buffer(&mut output);
+        output.begin_turn(self.worker.node.store.log().positions().written_lsn());
+        let mut limits = scratch.request_limits(&self.session);
+        let mut output_max = output_max(&self.session, scratch.config());
+        let mut consumed = 0;
+        let mut batch = Batch::default();
+        let reason = loop {
+            if output.awaits_own_message {
+                break StopReason::OwnMessage;
+            }
+            if output.pending() > output_max || output.unpublished_bytes > OUTPUT_PAUSE_BYTES {
+                break StopReason::OutputIsFull;
+            }
+            if consumed > SHARED_BYTES || scratch.is_long() {
+                break StopReason::EndOfTurn;
+            }
+            if limits.authenticated != self.session.login.is_authenticated {
+                // The limits for parsing are those of the moment when a request is run, so the rest of the
+                // batch is parsed again.
+                limits = scratch.request_limits(&self.session);
+                output_max = self::output_max(&self.session, scratch.config());
+                batch = Batch::default();
+            }
+            if batch.is_empty() && self.parser.batch(&bytes[consumed..], &mut batch, &limits) {
+                prefetch_batch(&self.worker, &batch, &mut scratch);
+            }
+            let request;
+            let (arguments, length) = match batch.next_request() {
+                Some(next) => next,
+                None => match self.parser.next(bytes, &mut consumed, &limits) {
+                    Ok(None) => break StopReason::NeedInput,
+                    Ok(Some(found)) => {
+                        request = found;
+                        (request.arguments(), request.length())
+                    }
+                    Err(error) => {
+                        let error = CommandError::Protocol(error);
+                        ReplyWriter::new(&mut output.bytes, self.session.protocol).error(&error);
+                        output.gate_in_order();
+                        break StopReason::Close;
+                    }
+                },
+            };
+            let outcome = crate::request::run_request(
+                &self.worker.node,
+                &mut self.session,
+                arguments,
+                &mut output,
+                &mut scratch,
+            );
+            match outcome {
+                Outcome::Done => consumed += length,
+                Outcome::Close => {
+                    consumed += length;
+                    break StopReason::Close;
+                }
+                Outcome::Later(later) if self.session.info.is_of_service_port && later.only_waits() => {
+                    break StopReason::Later(later, Some(length));
+                }
+                Outcome::Later(later) => {
+                    consumed += length;
+                    break StopReason::Later(later, None);
+                }
+                Outcome::Blocked(waiting) => break StopReason::Blocked(waiting, length),
+                Outcome::RetryAfter(released) => break StopReason::RetryAfter(released),
+            }
+        };
+        drop(batch);
+        scratch.end_turn(&self.worker.node, &self.session);
+        drop(output);
+        drop(scratch);
+        if self.unread.is_empty() {
+            self.unread.keep(&shared[consumed..]);
+            shared.clear();
+        } else {
+            self.unread.run(consumed);
+        }
+        reason
+    }
+}
+
+/// Prefetches the memory that a batch of requests needs.
+fn prefetch_batch(worker: &Worker, batch: &Batch<'_>, scratch: &mut RunScratch) {
+    if batch.all().len() < 2 {
+        return;
+    }
+    let slots = worker.node.store.slots();
+    let (mut last_key, mut is_one_key, mut members) = (None, true, Members::new());
+    for words in batch.all() {
+        // Most commands have their (first) key here.
+        let [_, key, arguments @ ..] = words else { continue };
+        if last_key != Some(*key) {
+            is_one_key &= last_key.is_none();
+            scratch.prefetch.add(key);
+            last_key = Some(*key);
+        }
+        if arguments.len() > 1 && words[0].eq_ignore_ascii_case(b"mset") {
+            scratch.prefetch.add_all(arguments.iter().skip(1).step_by(2).copied(), slots);
+        }
+        if let [next, ..] = arguments
+            && is_one_key
+        {
+            members.push(MemberWords { next, last: words[words.len() - 1] });
+        }
+    }
+    scratch.prefetch.fetch(slots);
+    if let Some(key) = last_key
+        && is_one_key
+        && members.len() > 1
+    {
+        prefetch_members(slots, key, &members);
+    }
+}

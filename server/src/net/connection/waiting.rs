@@ -1,0 +1,153 @@
+//! A connection that waits: for its output to be sent, for replicas, for the end of a pause. It goes on
+//! reading, and notices when its client disconnects.
+
+use std::future::{Future, poll_fn};
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::atomic::Ordering;
+
+use tokio::io::AsyncReadExt;
+
+use super::unread::Unread;
+use super::{Connection, OUTPUT_PAUSE_BYTES, SHARED_BYTES, Then, disconnected};
+use crate::client::stream::FromClient;
+use crate::net::worker::Worker;
+use crate::platform;
+use crate::request::reply_gate::Output;
+
+/// A client that sends no more (it closed its side, or is being disconnected) must take some of its last
+/// output within this time.
+const LAST_OUTPUT_PATIENCE_MS: u64 = 5000;
+
+impl Connection {
+    /// Waits for `work`, or says what follows instead: [`Then::Close`] if `ends_with_client` is set and the
+    /// client has closed its side, meanwhile or before; [`Then::Leave`] if `ends_with_recall` is set and the
+    /// session is recalled. A recall also withdraws a blocked request, unless it is being served.
+    pub(super) async fn while_connected<T>(
+        &mut self,
+        mut work: Pin<Box<dyn Future<Output = T>>>,
+        ends_with_client: bool,
+        ends_with_recall: bool,
+    ) -> io::Result<Result<T, Then>> {
+        self.session.info.is_waiting.store(true, Ordering::Relaxed);
+        let done = loop {
+            // Nothing more is read then, so that nothing would end a wait without a limit.
+            if self.input_is_over && ends_with_client {
+                break Err(Then::Close);
+            }
+            let info = &self.session.info;
+            let is_recalled = info.stay.is_recalled();
+            if is_recalled && ends_with_recall {
+                break Err(Then::Leave);
+            }
+            if is_recalled || info.gets_no_jobs.load(Ordering::Acquire) {
+                info.blocked.lock().iter().for_each(|blocked| blocked.withdraw());
+            }
+            tokio::select! {
+                biased;
+                done = &mut work => break Ok(done),
+                happened = self.next_while_waiting() => happened?,
+            }
+        };
+        self.session.info.note_activity();
+        self.session.info.is_waiting.store(false, Ordering::Relaxed);
+        Ok(done)
+    }
+
+    /// Waits until at most `limit` bytes of output are unsent and the socket takes more. Unless `limit` is 0,
+    /// as at the end of the connection, it also waits until others have got most of what the client has
+    /// published.
+    ///
+    /// # Errors
+    /// When the client has disconnected, or when it sends no more and takes no output for
+    /// [`LAST_OUTPUT_PATIENCE_MS`].
+    pub(super) async fn drain_below(&mut self, limit: usize) -> io::Result<()> {
+        let is_full = |output: &Output| {
+            let is_unpublished = limit > 0 && output.unpublished_bytes > OUTPUT_PAUSE_BYTES / 2;
+            output.pending() > limit || output.is_blocked || is_unpublished
+        };
+        self.wait_while(is_full).await
+    }
+
+    /// Waits until subscribers have got everything that the client has published. That takes as long as the
+    /// replies before it wait for the log.
+    ///
+    /// # Errors
+    /// As [`Self::drain_below`].
+    pub(super) async fn wait_until_published(&mut self) -> io::Result<()> {
+        self.wait_while(|output| output.unpublished_bytes > 0).await?;
+        self.outlet.output.borrow_mut().awaits_own_message = false;
+        Ok(())
+    }
+
+    async fn wait_while(&mut self, must_wait: impl Fn(&Output) -> bool) -> io::Result<()> {
+        self.check_connected()?;
+        self.outlet.output.borrow_mut().wake_when_sent = true;
+        while must_wait(&self.outlet.output.borrow()) {
+            let is_last = self.input_is_over;
+            tokio::select! {
+                biased;
+                happened = self.next_while_waiting() => happened?,
+                () = platform::sleep_ms(LAST_OUTPUT_PATIENCE_MS), if is_last => return Err(disconnected()),
+            }
+        }
+        self.outlet.output.borrow_mut().wake_when_sent = false;
+        Ok(())
+    }
+
+    /// Waits for the next event of a waiting connection: a wake signal, a socket that takes more output, or
+    /// input. Input is read and kept. Otherwise the end of the client's side, which comes after it, would go
+    /// unnoticed, and a client that sends everything before it reads would never get on.
+    ///
+    /// # Errors
+    /// When the client has disconnected or sends too much.
+    async fn next_while_waiting(&mut self) -> io::Result<()> {
+        let is_blocked = self.outlet.output.borrow().is_blocked;
+        let Self { input, unread, outlet, session, input_is_over, worker, .. } = self;
+        tokio::select! {
+            biased;
+            () = session.info.wake.received() => {}
+            writable = outlet.stream.writable(), if is_blocked => {
+                writable?;
+                worker.node.stats.output_bytes.add(outlet.resume() as u64);
+                worker.node.stats.writes.add(1);
+                session.info.note_activity();
+            }
+            read = read_ahead(worker, input, unread), if !*input_is_over => {
+                let count = read?;
+                *input_is_over = count == 0;
+                worker.node.stats.count_read(count);
+                session.info.query_buffer_bytes.store(unread.len(), Ordering::Relaxed);
+            }
+        }
+        // Other waits end first, so that a client that deletes its own user gets the answer.
+        if self.session.info.blocked.lock().is_some() {
+            self.may_stay();
+        }
+        self.take_some_mail();
+        self.check_query_buffer()?;
+        self.check_connected()
+    }
+
+    /// Fails when the client was killed, or when nothing can be sent to it any more.
+    pub(super) fn check_connected(&self) -> io::Result<()> {
+        let is_killed = self.session.info.killed.load(Ordering::Acquire);
+        if is_killed || self.outlet.output.borrow().is_broken { Err(disconnected()) } else { Ok(()) }
+    }
+}
+
+/// Reads into the worker's shared buffer first, so that a waiting connection needs no memory for input that
+/// does not come.
+async fn read_ahead(worker: &Worker, input: &mut FromClient, unread: &mut Unread) -> io::Result<usize> {
+    poll_fn(|context| {
+        let mut shared = worker.input.borrow_mut();
+        if shared.capacity() < SHARED_BYTES {
+            shared.reserve(SHARED_BYTES);
+        }
+        let read = pin!(input.read_buf(&mut *shared)).poll(context);
+        unread.keep(&shared);
+        shared.clear();
+        read
+    })
+    .await
+}

@@ -1,0 +1,178 @@
+//! The ports for clients: accepts connections and hands them to the workers in turn.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use holdfast_net::links::connect::BusConnection;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::task::JoinSet;
+
+use super::tls::Tls;
+use super::worker::{Accepted, ConnectedClient};
+use crate::config::Config;
+use crate::config::file_limit::OWN_FILES;
+use crate::node::Node;
+use crate::node::service_state::{Course, Way};
+use crate::platform::{self, Bound};
+
+/// Binds a port on every address of `bind`. `option` is the name of the directive that the port comes from.
+///
+/// # Errors
+/// When an address cannot be bound. An address that begins with `-` is optional, as in Redis: if the machine
+/// does not have it, it is skipped with a log line.
+pub fn bind(addresses: &[String], port: u16, backlog: i32, option: &str) -> Result<Vec<Bound>, String> {
+    let addresses_from = if option == "metrics-port" { "metrics-bind" } else { "bind" };
+    let mut listeners = Vec::new();
+    for address in addresses {
+        let (optional, host) = match address.strip_prefix('-') {
+            Some(host) => (true, host),
+            None => (false, address.as_str()),
+        };
+        let host = match host {
+            "*" => "0.0.0.0",
+            "::*" => "::",
+            host => host,
+        };
+        match platform::bind(host, port, backlog) {
+            Ok(listener) => listeners.push(listener),
+            Err(error) if optional => {
+                tracing::info!(host, port, %error, "an optional bind address is not available")
+            }
+            Err(error) => {
+                return Err(format!(
+                    "cannot listen on {host}:{port} (options {addresses_from}, {option}): {error}"
+                ));
+            }
+        }
+    }
+    if listeners.is_empty() {
+        return Err(format!("no address to listen on for port {port}: check the option {addresses_from}"));
+    }
+    Ok(listeners)
+}
+
+/// Gives the connections of other nodes' servers to the workers in turn.
+pub fn accept_nodes(workers: Vec<UnboundedSender<Accepted>>) -> impl Fn(BusConnection) + Send + Sync {
+    let next = AtomicUsize::new(0);
+    move |connection| {
+        let worker = &workers[next.fetch_add(1, Ordering::Relaxed) % workers.len()];
+        // If the node is stopping, the connection is closed.
+        worker.send(Accepted::Node(Box::new(connection))).ok();
+    }
+}
+
+/// Accepts connections until the task is dropped, and gives each to the next worker. With `tls` clients must
+/// speak TLS.
+pub async fn accept(
+    node: Arc<Node>,
+    listener: Bound,
+    tls: Option<Tls>,
+    workers: Vec<UnboundedSender<Accepted>>,
+) -> io::Result<()> {
+    accept_as(&node, listener, tls.as_ref(), &workers, false).await
+}
+
+/// Binds `service-port`.
+///
+/// # Errors
+/// As [`bind`].
+pub fn bind_service_port(config: &Config) -> Result<Vec<Bound>, String> {
+    let backlog = i32::try_from(config.tcp_backlog).unwrap_or(i32::MAX);
+    bind(&config.bind, config.service_port, backlog, "service-port")
+}
+
+/// Listens on `service-port` whenever it leads somewhere. So a balancer that only connects finds out which
+/// members are of use.
+pub async fn accept_on_service_port(
+    node: Arc<Node>,
+    tls: Option<Tls>,
+    workers: Vec<UnboundedSender<Accepted>>,
+) {
+    let mut course = node.service.course.subscribe();
+    let is_closed = |course: &Course| matches!(course.way, Way::Closed(_));
+    let cannot_listen = &node.service.cannot_listen;
+    while course.wait_for(|course| !is_closed(course)).await.map(drop).is_ok() {
+        let config = node.config.snapshot().clone();
+        let error = match bind_service_port(&config) {
+            Ok(all) => {
+                tracing::info!(port = config.service_port, tls = tls.is_some(), "service-port is open");
+                let mut accepting = JoinSet::new();
+                for bound in all {
+                    let (node, tls, workers) = (node.clone(), tls.clone(), workers.clone());
+                    platform::spawn_in(&mut accepting, async move {
+                        if let Err(error) = accept_as(&node, bound, tls.as_ref(), &workers, true).await {
+                            tracing::error!(%error, "no more connections are accepted on service-port");
+                        }
+                    });
+                }
+                cannot_listen.store(false, Ordering::Relaxed);
+                course.wait_for(is_closed).await.map(drop).ok();
+                accepting.shutdown().await;
+                continue;
+            }
+            Err(error) => error,
+        };
+        if !cannot_listen.swap(true, Ordering::Relaxed) {
+            tracing::error!(error, "service-port cannot be opened; this is tried again every second");
+        }
+        platform::sleep_ms(1000).await;
+    }
+}
+
+async fn accept_as(
+    node: &Arc<Node>,
+    listener: Bound,
+    tls: Option<&Tls>,
+    workers: &[UnboundedSender<Accepted>],
+    is_service_port: bool,
+) -> io::Result<()> {
+    let listener = platform::listen(listener)?;
+    let local = listener.local_addr()?;
+    for worker in workers.iter().cycle() {
+        let (stream, address) = loop {
+            match listener.accept().await {
+                Ok(accepted) => break accepted,
+                Err(error) => {
+                    // Probably there are no file descriptors left: connected clients go on, new ones wait.
+                    tracing::warn!(%error, "a connection could not be accepted");
+                    platform::sleep_ms(100).await;
+                }
+            }
+        };
+        let has_room = platform::leaves_room_for(&stream, OWN_FILES);
+        match ConnectedClient::admit(node, address, has_room) {
+            Ok(()) => {
+                let (local, now_ms) = (stream.local_addr().unwrap_or(local), platform::wall_clock_ms());
+                let info = match is_service_port {
+                    true => node.clients.connect_to_service(None, address, local, now_ms),
+                    false => node.clients.connect(address, local, now_ms),
+                };
+                let client = ConnectedClient::new(node, info);
+                let keepalive_s = node.config.snapshot().tcp_keepalive;
+                if let Err(error) = platform::configure(&stream, keepalive_s) {
+                    tracing::debug!(%error, "a client's socket options could not be set");
+                }
+                let released = platform::release(stream, tls.map(Tls::current));
+                match released.map(|stream| worker.send(Accepted::Client { stream, client })) {
+                    Ok(Ok(())) => {}
+                    // The workers have ended.
+                    Ok(Err(_)) => return Ok(()),
+                    // Other connections are not affected.
+                    Err(error) => {
+                        tracing::warn!(%error, "an accepted connection could not be given to a worker")
+                    }
+                }
+            }
+            // A client must complete the TLS handshake before it could read the reason.
+            Err(_) if tls.is_some() => {}
+            // The client may have disconnected already. Nothing depends on this message.
+            Err(text) => {
+                if let Err(error) = platform::write_at_once(stream, text.as_bytes()) {
+                    tracing::debug!(%error, "a client that was turned away could not be told why");
+                }
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,301 @@
+//! TLS for clients' connections, and the certificates of the bus, as the `tls-…` directives configure them.
+//! Certificate, key and authorities are read again when their files change, so that neither a renewal nor a
+//! revocation needs a restart.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+pub use holdfast_net::wire::certificates::provider;
+use holdfast_net::wire::certificates::{Authorities, Certificates, TlsSetup, now};
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::version::{TLS12, TLS13};
+use rustls::{RootCertStore, ServerConfig, SupportedProtocolVersion};
+
+use super::certificate;
+use crate::config::{CertificateUser, Config, TlsAuthClients};
+use crate::node::Node;
+use crate::platform;
+
+/// Time between two checks whether a file has changed.
+const CHECK_PERIOD_MS: u64 = 5_000;
+/// The directives that name the authorities, for errors.
+const AUTHORITIES: &str = "tls-ca-cert-file, tls-ca-cert-dir";
+
+/// The TLS configuration for new connections.
+#[derive(Clone)]
+pub struct Tls {
+    current: Arc<ArcSwap<ServerConfig>>,
+    /// `None` without an authority: then the bus does not show the certificate.
+    bus: Option<Arc<ArcSwap<TlsSetup>>>,
+    settings: Arc<Settings>,
+}
+
+/// The values of the directives.
+struct Settings {
+    certificate: PathBuf,
+    key: PathBuf,
+    authorities: Vec<PathBuf>,
+    authority_directory: Option<PathBuf>,
+    auth_clients: TlsAuthClients,
+    /// Other nodes must show a certificate of the authorities.
+    checks_nodes: bool,
+    versions: Vec<&'static SupportedProtocolVersion>,
+}
+
+/// The contents of all files.
+#[derive(PartialEq, Eq)]
+struct Files {
+    certificate: Vec<u8>,
+    key: Vec<u8>,
+    authorities: Vec<Vec<u8>>,
+}
+
+impl Tls {
+    /// The TLS of this configuration; `None` if it needs no certificate.
+    ///
+    /// # Errors
+    /// The directive or file that cannot be used.
+    pub fn of(config: &Config) -> Result<Option<Self>, String> {
+        let has_authority = !config.tls_ca_cert_file.is_empty() || !config.tls_ca_cert_dir.is_empty();
+        if config.tls_replication && !has_authority {
+            return Err("tls-replication yes asks nodes for certificates, and there is no authority to check them: set \
+                 tls-ca-cert-file or tls-ca-cert-dir"
+                .to_owned());
+        }
+        let is_tls_cluster = config.tls_cluster && config.cluster_enabled;
+        if is_tls_cluster && !has_authority {
+            tracing::warn!(
+                "tls-cluster is set without an authority: nodes speak TLS and prove cluster-secret, but their certificates are not checked. For that, set tls-ca-cert-file"
+            );
+        }
+        let checks_nodes = has_authority && (config.tls_replication || is_tls_cluster);
+        if config.tls_port == 0 && !checks_nodes {
+            return Ok(None);
+        }
+        let settings = Settings::of(config, checks_nodes)?;
+        let files = settings.read()?;
+        let current = Arc::new(ArcSwap::new(settings.build(&files)?));
+        // A node shows its certificate also while it checks none, so that a running cluster can begin to.
+        let bus = has_authority.then(|| settings.build_for_bus(&files)).transpose()?;
+        Ok(Some(Self {
+            current,
+            bus: bus.map(|setup| Arc::new(ArcSwap::new(setup))),
+            settings: Arc::new(settings),
+        }))
+    }
+
+    /// What the bus shows and accepts.
+    pub fn of_bus(&self) -> Certificates {
+        self.bus.clone().map(Certificates::following).unwrap_or_default()
+    }
+
+    /// Uses these files from now on, for clients and for the bus. After an error it uses them for neither.
+    fn replace(&self, files: &Files) -> Result<(), String> {
+        let for_clients = self.settings.build(files)?;
+        if let Some(bus) = &self.bus {
+            bus.store(self.settings.build_for_bus(files)?);
+        }
+        self.current.store(for_clients);
+        Ok(())
+    }
+
+    /// The configuration for a connection that begins now.
+    pub fn current(&self) -> Arc<ServerConfig> {
+        self.current.load_full()
+    }
+
+    /// Reads the files again when they have changed, for as long as this future is polled.
+    /// INFO shows when the certificate ends.
+    pub async fn follow_files(self, node: Arc<Node>) {
+        let note_end = |files: &Files| {
+            let first = certificates_in(&files.certificate).into_iter().next();
+            node.stats.certificate_ends_at_s.set(first.and_then(|it| certificate::end_s(&it)).unwrap_or(0));
+        };
+        // The files may have changed while the data were loaded, so the first look counts as a change.
+        let mut last = None;
+        loop {
+            let files = self.settings.read();
+            if last.as_ref() != Some(&files) {
+                let used = files.as_ref().map_err(String::clone);
+                match used.and_then(|files| self.replace(files).map(|()| files)) {
+                    Ok(files) => {
+                        note_end(files);
+                        if last.is_some() {
+                            tracing::info!(certificate = %self.settings.certificate.display(), "new connections use the changed TLS files");
+                        }
+                    }
+                    Err(error) => tracing::warn!(
+                        error,
+                        "the changed TLS files cannot be used; new connections use the previous ones"
+                    ),
+                }
+                last = Some(files);
+            }
+            platform::sleep_ms(CHECK_PERIOD_MS).await;
+        }
+    }
+}
+
+impl Settings {
+    fn of(config: &Config, checks_nodes: bool) -> Result<Self, String> {
+        for (name, value) in
+            [("tls-cert-file", &config.tls_cert_file), ("tls-key-file", &config.tls_key_file)]
+        {
+            if value.is_empty() {
+                return Err(match config.tls_port {
+                    0 => format!("tls-replication or tls-cluster is set and {name} is not"),
+                    _ => format!("tls-port is set and {name} is not"),
+                });
+            }
+        }
+        let path = |text: &String| (!text.is_empty()).then(|| PathBuf::from(text));
+        let authorities: Vec<PathBuf> = path(&config.tls_ca_cert_file).into_iter().collect();
+        let authority_directory = path(&config.tls_ca_cert_dir);
+        if config.tls_auth_clients != TlsAuthClients::No
+            && authorities.is_empty()
+            && authority_directory.is_none()
+        {
+            return Err(format!(
+                "tls-auth-clients {} asks clients for certificates, and there is no authority to check them: set tls-ca-cert-file or \
+                 tls-ca-cert-dir, or tls-auth-clients no",
+                config.tls_auth_clients
+            ));
+        }
+        if config.tls_auth_clients == TlsAuthClients::No
+            && config.tls_auth_clients_user != CertificateUser::Off
+        {
+            return Err("tls-auth-clients-user needs certificates: set tls-auth-clients to yes or optional"
+                .to_owned());
+        }
+        let versions = match config.tls_protocols.as_slice() {
+            [] => vec![&TLS12, &TLS13],
+            names => names.iter().map(|name| version(name)).collect::<Result<_, _>>()?,
+        };
+        Ok(Self {
+            certificate: config.tls_cert_file.clone().into(),
+            key: config.tls_key_file.clone().into(),
+            authorities,
+            authority_directory,
+            auth_clients: config.tls_auth_clients,
+            checks_nodes,
+            versions,
+        })
+    }
+
+    fn read(&self) -> Result<Files, String> {
+        let read = |path: &Path| {
+            platform::read_file(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+        };
+        let mut authorities =
+            self.authorities.iter().map(|path| read(path)).collect::<Result<Vec<_>, _>>()?;
+        if let Some(directory) = &self.authority_directory {
+            let unreadable = |error| format!("cannot read tls-ca-cert-dir {}: {error}", directory.display());
+            for name in platform::list_directory(directory).map_err(unreadable)? {
+                match platform::read_file(&directory.join(name)) {
+                    Ok(bytes) => authorities.push(bytes),
+                    Err(error) if error.kind() == io::ErrorKind::IsADirectory => {}
+                    Err(error) => return Err(unreadable(error)),
+                }
+            }
+        }
+        Ok(Files { certificate: read(&self.certificate)?, key: read(&self.key)?, authorities })
+    }
+
+    fn chain_and_key(
+        &self,
+        files: &Files,
+    ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), String> {
+        let certificates = certificates(&files.certificate)
+            .map_err(|error| format!("tls-cert-file {}: {error}", self.certificate.display()))?;
+        let key = PrivateKeyDer::from_pem_slice(&files.key).map_err(|error| {
+            let hint = "a key in PEM is needed, without a passphrase";
+            format!("tls-key-file {}: {error}: {hint}", self.key.display())
+        })?;
+        Ok((certificates, key))
+    }
+
+    fn build_for_bus(&self, files: &Files) -> Result<Arc<TlsSetup>, String> {
+        let (chain, key) = self.chain_and_key(files)?;
+        let authorities =
+            self.checks_nodes.then(|| Authorities::new(files.roots(), &files.revocation_lists()?));
+        let authorities = authorities.transpose().map_err(|error| format!("{AUTHORITIES}: {error}"))?;
+        let setup = TlsSetup::new(chain.clone(), key, authorities)
+            .map_err(|error| format!("tls-cert-file and tls-key-file: {error}"))?;
+        if let Err(error) = setup.check(&chain, now()) {
+            tracing::warn!(
+                %error,
+                "nodes with this node's tls-ca-cert-file refuse its tls-cert-file: it needs a server's certificate of one of these authorities"
+            );
+        }
+        Ok(Arc::new(setup))
+    }
+
+    fn build(&self, files: &Files) -> Result<Arc<ServerConfig>, String> {
+        let (certificates, key) = self.chain_and_key(files)?;
+        let provider = Arc::new(provider());
+        let builder = ServerConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(&self.versions)
+            .map_err(|error| format!("tls-protocols: {error}"))?;
+        let verifier = match self.auth_clients {
+            TlsAuthClients::No => WebPkiClientVerifier::no_client_auth(),
+            wanted => {
+                // Only the first list of each authority is read, and the newest one is appended last.
+                let lists = files.revocation_lists().map_err(|error| format!("{AUTHORITIES}: {error}"))?;
+                let builder = WebPkiClientVerifier::builder_with_provider(files.roots().into(), provider)
+                    .with_crls(lists.into_iter().rev())
+                    .allow_unknown_revocation_status();
+                let builder = match wanted {
+                    TlsAuthClients::Optional => builder.allow_unauthenticated(),
+                    _ => builder,
+                };
+                builder.build().map_err(|error| format!("{AUTHORITIES}: {error}"))?
+            }
+        };
+        let config = builder.with_client_cert_verifier(verifier).with_single_cert(certificates, key);
+        let mut config = config.map_err(|error| format!("tls-cert-file and tls-key-file: {error}"))?;
+        // A resumed session would let a client in whose certificate has ended since.
+        (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+        Ok(Arc::new(config))
+    }
+}
+
+impl Files {
+    fn roots(&self) -> RootCertStore {
+        let mut roots = RootCertStore::empty();
+        // The directory may contain other files.
+        roots.add_parsable_certificates(self.authorities.iter().flat_map(|file| certificates_in(file)));
+        roots
+    }
+
+    /// The revocation lists among the authorities' certificates. A broken one is an error: it would revoke
+    /// nothing.
+    fn revocation_lists(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
+        let has_list = |file: &&Vec<u8>| memchr::memmem::find(file, b"X509 CRL-----").is_some();
+        let files = self.authorities.iter().filter(has_list);
+        let lists = files.flat_map(|file| CertificateRevocationListDer::pem_slice_iter(file));
+        lists.collect::<Result<_, _>>().map_err(|error| format!("a revocation list cannot be read: {error}"))
+    }
+}
+
+fn version(name: &str) -> Result<&'static SupportedProtocolVersion, String> {
+    match name {
+        "TLSv1.2" => Ok(&TLS12),
+        "TLSv1.3" => Ok(&TLS13),
+        _ => Err(format!(
+            "tls-protocols: {name:?} is refused: TLSv1.2 and TLSv1.3 are spoken, older versions are broken"
+        )),
+    }
+}
+
+fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, pem::Error> {
+    let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>()?;
+    if found.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(found) }
+}
+
+fn certificates_in(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+    CertificateDer::pem_slice_iter(pem).filter_map(Result::ok).collect()
+}

@@ -1,0 +1,102 @@
+//! What a worker lends to its connections. `worker_loop.rs` runs it.
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use holdfast_net::links::connect::BusConnection;
+
+use crate::client::clients::ClientInfo;
+use crate::node::Node;
+use crate::platform;
+use crate::request::RunScratch;
+use crate::request::reply_gate::ReplyGate;
+
+/// A connection on its way to its worker.
+pub enum Accepted {
+    /// That of a client.
+    Client {
+        /// The socket, in non-blocking mode.
+        stream: platform::Released,
+        /// The client, which is counted already.
+        client: ConnectedClient,
+    },
+    /// That of another node, which forwards clients or asks for parts of partitioned sorted sets.
+    Node(Box<BusConnection>),
+}
+
+/// A client's entry among the connected ones. Dropping it removes the client, wherever its connection ends.
+pub struct ConnectedClient {
+    node: Arc<Node>,
+    /// The part of its state that other tasks may see.
+    pub info: Arc<ClientInfo>,
+}
+
+impl ConnectedClient {
+    /// Takes over a client that was just entered in `node.clients`.
+    pub fn new(node: &Arc<Node>, info: Arc<ClientInfo>) -> Self {
+        Self { node: node.clone(), info }
+    }
+
+    /// Checks whether a new client may stay. `has_room`: the process can open enough files beside its
+    /// connection.
+    ///
+    /// # Errors
+    /// The error line for a client that is turned away.
+    pub fn admit(node: &Node, address: SocketAddr, has_room: bool) -> Result<(), &'static str> {
+        let is_full = !has_room || node.clients.count() as u64 >= node.config.snapshot().maxclients;
+        if let Some(refusal) = is_full.then_some(TOO_MANY).or_else(|| protected_mode_refusal(node, address)) {
+            node.stats.rejected_connections.add(1);
+            return Err(refusal);
+        }
+        node.stats.connections.add(1);
+        Ok(())
+    }
+}
+
+/// The error line for a client at this address, if protected mode keeps it out.
+pub fn protected_mode_refusal(node: &Node, address: SocketAddr) -> Option<&'static str> {
+    let is_protected = node.config.snapshot().protected_mode && node.users.table().default_user().is_open();
+    (is_protected && !address.ip().is_loopback()).then_some(PROTECTED)
+}
+
+/// The error line for a client for which there is no room.
+pub const TOO_MANY: &str = "-ERR max number of clients reached\r\n";
+
+const PROTECTED: &str = "-DENIED Redis is running in protected mode: this holdfast node has no password, so it serves only \
+    clients on its own machine. Give it one with requirepass or ACL SETUSER default. If the network keeps strangers out, \
+    'protected-mode no' also lets other machines in.\r\n";
+
+impl Drop for ConnectedClient {
+    fn drop(&mut self) {
+        self.node.clients.disconnect(self.info.id);
+    }
+}
+
+/// What the connections of one worker share.
+pub struct Worker {
+    /// The node.
+    pub node: Arc<Node>,
+    /// Holds their replies back until the log has what they show.
+    pub gate: ReplyGate,
+    /// State that is lent to one request after the other.
+    pub scratch: RefCell<RunScratch>,
+    /// The buffer that one connection after the other reads into.
+    pub input: RefCell<Vec<u8>>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ConnectedClient;
+    use crate::node::testing::TestNode;
+
+    #[test]
+    fn a_connection_that_ends_before_a_worker_has_it_leaves_no_client_behind() {
+        let test = TestNode::standalone();
+        let address = ([127, 0, 0, 1], 1).into();
+        let client = ConnectedClient::new(&test.node, test.node.clients.connect(address, address, 0));
+        assert_eq!(test.node.clients.count(), 1);
+        drop(client);
+        assert_eq!(test.node.clients.count(), 0);
+    }
+}

@@ -1,0 +1,402 @@
+//! The node: brings store, cluster, clients and configuration together. `start.rs` starts and stops it.
+
+/// The node's memory, and what is left of `maxmemory`.
+mod memory;
+/// Shows what commands have cost.
+mod costs;
+/// What a write needs of the other nodes.
+mod replicas;
+/// Applies changed settings.
+mod settings;
+/// What the archive and psync need of the node.
+mod hosts;
+/// Why the node does not serve yet.
+pub(crate) mod readiness;
+/// Where `service-port` leads.
+pub(crate) mod service_state;
+/// Asks the node to stop.
+pub(crate) mod shutdown;
+/// Checks that a client's user may run a command, or log in.
+pub(crate) mod permission;
+/// Stores changes of the users.
+pub(crate) mod user_changes;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering};
+
+use holdfast_replication::Published;
+use holdfast_storage::log::{AckLevel, LogHealth};
+use holdfast_storage::slots::Scratch;
+use holdfast_storage::store::Store;
+use tokio::sync::mpsc;
+
+pub use self::replicas::Acknowledged;
+use holdfast_commands::databases::Databases;
+use holdfast_lua::function_libraries::Libraries;
+use holdfast_lua::scripts::Scripts;
+use holdfast_protocol::resp::Arguments;
+
+use crate::acl::Users;
+use crate::acl::denials::Denials;
+use crate::archive::state::ArchiveState;
+use crate::client::audit::RefusalLog;
+use crate::client::clients::Clients;
+use crate::client::command_log::CommandLogs;
+use crate::client::key_event_queue::KeyEventQueue;
+use crate::client::monitors::Monitors;
+use crate::client::pause::Pause;
+use crate::client::pubsub::Channels;
+use crate::client::session::{Login, Session};
+use crate::client::tracking::Tracking;
+use crate::client::writer_numbers::WriterNumbers;
+use crate::cluster::migration_states::SlotMarks;
+use crate::cluster::route;
+use crate::config::SharedConfig;
+use crate::platform;
+use crate::psync::replicas::Followers;
+use crate::stats::counters::Stats;
+use crate::stats::hot_keys::HotKeys;
+use crate::stats::latency::Latency;
+use crate::stats::slot_costs::SlotCosts;
+use service_state::ServiceState;
+use shutdown::Shutdown;
+
+/// Parts of the node that its bus uses, too. They exist before the node does.
+pub struct BusParts {
+    /// Holds commands back: CLIENT PAUSE and handovers.
+    pub pause: Arc<Pause>,
+    /// Subscriptions to channels.
+    pub channels: Arc<Channels>,
+    /// The users.
+    pub users: Arc<Users>,
+}
+
+impl BusParts {
+    /// The parts at a start. Users in the log count in a cluster, too, until its registry has any: a lone
+    /// node may have become a cluster's first.
+    pub fn new(users: Arc<Users>, store: &Store) -> Self {
+        users.follow_log(store.slots());
+        Self { pause: Arc::default(), channels: Arc::default(), users }
+    }
+}
+
+/// State that all workers share.
+pub struct Node {
+    /// Slots, log and checkpoints.
+    pub store: Arc<Store>,
+    /// The newest configuration.
+    pub config: SharedConfig,
+    /// The cluster, in cluster mode and in a replica set.
+    pub cluster: Option<holdfast_replication::Handle>,
+    /// The role of a lone node.
+    pub standalone: Option<Arc<holdfast_replication::Standalone>>,
+    /// The databases that SELECT can choose.
+    pub databases: Databases,
+    /// The connected clients.
+    pub clients: Clients,
+    /// Where `service-port` leads.
+    pub service: ServiceState,
+    /// The users.
+    pub users: Arc<Users>,
+    /// What was refused to users (ACL LOG).
+    pub denials: Denials,
+    /// Logs the logins that it refuses.
+    pub refused_logins: RefusalLog,
+    /// Logs the commands that their user may not run.
+    pub refused_commands: RefusalLog,
+    /// Counters.
+    pub stats: Stats,
+    /// Commands that took long, or were large (SLOWLOG, COMMANDLOG).
+    pub command_logs: CommandLogs,
+    /// What the commands of each slot have cost (CLUSTER SLOT-STATS).
+    pub slot_costs: SlotCosts,
+    /// The search for the keys that cost most (HOTKEYS).
+    pub hot_keys: HotKeys,
+    /// Events that took long (LATENCY).
+    pub latency: Latency,
+    /// Lua scripts that this node knows or runs.
+    pub scripts: Scripts,
+    /// Libraries of functions.
+    pub libraries: Libraries,
+    /// Redis servers that follow this node.
+    pub followers: Followers,
+    /// How far the archive is.
+    pub archive: ArchiveState,
+    /// The numbers by which records name their writers.
+    pub writer_numbers: WriterNumbers,
+    /// Subscriptions to channels.
+    pub channels: Arc<Channels>,
+    /// Clients that run MONITOR.
+    pub monitors: Monitors,
+    /// Clients that keep a cache (CLIENT TRACKING).
+    pub tracking: Arc<Tracking>,
+    /// Messages that no client's request caused.
+    pub key_event_queue: KeyEventQueue,
+    /// Slots that are marked as migrating or importing.
+    pub slot_marks: SlotMarks,
+    /// Whether a worker looks after partitioned sorted sets that have ended.
+    pub deletes_ended_sets: AtomicBool,
+    /// Bytes of keys that MIGRATE is sending.
+    pub migrating_bytes: AtomicUsize,
+    /// Holds commands back: CLIENT PAUSE and handovers.
+    pub pause: Arc<Pause>,
+    /// Whether the node was asked to stop.
+    pub shutdown: Shutdown,
+    /// When the node started, wall clock, ms.
+    pub started_at_ms: u64,
+    /// 40 random hexadecimal digits, new with every start.
+    pub run_id: String,
+    /// Whether a supervisor that has set NOTIFY_SOCKET, such as systemd, watches the process.
+    pub supervised: bool,
+    /// Number of workers.
+    pub worker_count: usize,
+    /// Number of the slot in which a key to evict was found last.
+    pub evictable_slot: AtomicU16,
+    is_sharded: bool,
+    queue_numbers: AtomicU64,
+    active_expiry: AtomicBool,
+    /// Scripts may call commands that are normally denied to scripts.
+    scripts_may_call_all: AtomicBool,
+    peak_memory_bytes: AtomicU64,
+    used_memory_bytes: AtomicU64,
+    buffer_bytes: AtomicU64,
+    checkpoint_wanted: mpsc::UnboundedSender<&'static str>,
+}
+
+impl Node {
+    /// A node over an open store. A message to `checkpoint_wanted` asks for a checkpoint, and gives the
+    /// reason.
+    pub fn new(
+        store: Arc<Store>,
+        config: SharedConfig,
+        cluster: Option<holdfast_replication::Handle>,
+        standalone: Option<Arc<holdfast_replication::Standalone>>,
+        BusParts { pause, channels, users }: BusParts,
+        worker_count: usize,
+        checkpoint_wanted: mpsc::UnboundedSender<&'static str>,
+    ) -> Arc<Self> {
+        let snapshot = config.snapshot();
+        snapshot.apply_layout();
+        let is_sharded = cluster.is_some() && !snapshot.is_replica_set();
+        let node = Self {
+            is_sharded,
+            command_logs: CommandLogs::default(),
+            slot_costs: SlotCosts::default(),
+            hot_keys: HotKeys::default(),
+            databases: Databases {
+                count: if is_sharded { snapshot.cluster_databases } else { snapshot.databases },
+                in_cluster: is_sharded,
+            },
+            store,
+            cluster,
+            standalone,
+            clients: if snapshot.is_replica_set() { Clients::of_member() } else { Clients::default() },
+            service: ServiceState::default(),
+            users,
+            denials: Denials::default(),
+            refused_logins: RefusalLog::new("login"),
+            refused_commands: RefusalLog::new("command"),
+            stats: Stats::default(),
+            latency: Latency::default(),
+            scripts: Scripts::default(),
+            libraries: Libraries::default(),
+            followers: Followers::default(),
+            archive: ArchiveState::default(),
+            writer_numbers: WriterNumbers::default(),
+            channels,
+            monitors: Monitors::default(),
+            tracking: Arc::default(),
+            key_event_queue: KeyEventQueue::default(),
+            slot_marks: SlotMarks::default(),
+            deletes_ended_sets: AtomicBool::new(false),
+            migrating_bytes: AtomicUsize::new(0),
+            pause,
+            started_at_ms: platform::wall_clock_ms(),
+            run_id: format!(
+                "{:032x}{:08x}",
+                u128::from(fastrand::u64(..)) << 64 | u128::from(fastrand::u64(..)),
+                fastrand::u32(..)
+            ),
+            supervised: std::env::var_os("NOTIFY_SOCKET").is_some(),
+            worker_count,
+            evictable_slot: AtomicU16::new(0),
+            queue_numbers: AtomicU64::new(0),
+            active_expiry: AtomicBool::new(true),
+            scripts_may_call_all: AtomicBool::new(false),
+            peak_memory_bytes: AtomicU64::new(0),
+            used_memory_bytes: AtomicU64::new(0),
+            buffer_bytes: AtomicU64::new(0),
+            shutdown: Shutdown::default(),
+            checkpoint_wanted,
+            config,
+        };
+        node.latency.configure(snapshot.latency_monitor_threshold);
+        node.archive.keep_log(&node.store, &snapshot);
+        node.store.slots().set_observer(node.tracking.clone());
+        let node = Arc::new(node);
+        node.configure_tracking();
+        node.configure_costs();
+        node
+    }
+
+    /// Whether clients see a cluster: the keys of a request must share a slot, and other nodes have other
+    /// slots. A replica set has a [`Self::cluster`], but is not sharded.
+    #[inline]
+    pub fn is_sharded(&self) -> bool {
+        self.is_sharded
+    }
+
+    /// Whether a replica answers this session's reads without READONLY. A node that asks for a part of a
+    /// partitioned sorted set wants the master's answer, also in a replica set.
+    #[inline]
+    pub fn replicas_answer(&self, session: &Session) -> bool {
+        !self.is_sharded && session.database() != holdfast_ids::DatabaseId::PARTS
+    }
+
+    /// The cluster of a member of a replica set.
+    #[inline]
+    pub fn replica_set(&self) -> Option<&holdfast_replication::Handle> {
+        self.cluster.as_ref().filter(|_| !self.is_sharded)
+    }
+
+    /// The cluster, if this client may see it. On `service-port` there is none.
+    pub fn cluster_of(&self, session: &Session) -> Option<&holdfast_replication::Handle> {
+        self.cluster.as_ref().filter(|_| !session.info.is_of_service_port)
+    }
+
+    /// Whether this is a member of a replica set that does not serve as its master now. Such a member never
+    /// calls itself master, so that no health check sends clients there.
+    pub fn is_member_out_of_service(&self) -> bool {
+        // After a pause of the process the view is still the old one.
+        self.replica_set()
+            .is_some_and(|set| route::served_epoch(&set.view().routes).is_none() || !set.has_lease())
+    }
+
+    /// Whether no newer users can be on their way to this node than it has after this call. A node that has
+    /// just started, or is about to join a cluster, does not know that.
+    pub fn is_sure_of_users(&self) -> bool {
+        let Some(cluster) = &self.cluster else {
+            return !self.is_replica() || self.users.table().stored_since > 0;
+        };
+        let view = cluster.view();
+        view.cluster_is_up()
+            && view.figures.slots_assigned > 0
+            && cluster.knew_users_at(platform::monotonic_ns())
+    }
+
+    /// The login of a client that has just connected.
+    pub fn new_login(&self) -> Login {
+        Login::of_new_client(&self.users, self.is_sure_of_users())
+    }
+
+    /// The position of the log that a reply waits for.
+    pub fn ack_level(&self) -> AckLevel {
+        // In a cluster `write-ack` is part of what counts as committed, so that a change of it weakens no
+        // write that is waiting. Without a cluster there is no in-sync set.
+        match self.cluster {
+            Some(_) => AckLevel::Committed,
+            None => self.config.snapshot().local_ack_level(),
+        }
+    }
+
+    /// Gives published messages to this node's subscribers.
+    pub fn deliver(&self, published: &[&Published]) {
+        let hard_bytes = self.config.snapshot().client_output_buffer_limit.pubsub.hard_bytes;
+        self.channels.deliver(published, hard_bytes);
+    }
+
+    /// Shows a request to the clients that run MONITOR, but only once if it is run again.
+    pub fn show_to_monitors(&self, request: Arguments<'_>, session: &Session, by_script: bool) {
+        if self.monitors.has_any() && session.monitor_lines.is_next_new() {
+            let hard_bytes = self.config.snapshot().client_output_buffer_limit.pubsub.hard_bytes;
+            self.monitors.show(request, session, by_script, hard_bytes);
+        }
+    }
+
+    /// A number higher than all before. Of several blocked clients the one with the lowest number is served
+    /// first.
+    pub fn next_queue_number(&self) -> u64 {
+        self.queue_numbers.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Whether this node is a replica, or only reads a member's directory.
+    pub fn is_replica(&self) -> bool {
+        match &self.cluster {
+            Some(cluster) => cluster.is_replica(),
+            None => self.standalone.as_ref().is_some_and(|standalone| standalone.is_read_only()),
+        }
+    }
+
+    /// The replication of this node's data. A lone node has none.
+    pub fn peers(&self) -> Option<&holdfast_replication::Handle> {
+        self.cluster.as_ref()
+    }
+
+    /// Whether this node deletes expired keys: a master does, while its log takes records. A replica only
+    /// hides them until its master has deleted them, and so does a node that an import fills.
+    pub fn may_expire(&self) -> bool {
+        !self.is_replica()
+            && !self.store.slots().is_being_filled()
+            && matches!(self.store.log().health(), LogHealth::Good)
+    }
+
+    /// WAITAOF: has the log synced soon, whatever `appendfsync` says.
+    pub fn request_sync(&self) {
+        self.store.log().request_sync();
+    }
+
+    /// DEBUG SET-ACTIVE-EXPIRE: switches the search for expired keys on or off.
+    pub fn set_active_expiry(&self, on: bool) {
+        self.active_expiry.store(on, Ordering::Relaxed);
+    }
+
+    /// DEBUG SET-DISABLE-DENY-SCRIPTS: lets scripts call commands that are normally denied to scripts.
+    pub fn set_scripts_may_call_all(&self, on: bool) {
+        self.scripts_may_call_all.store(on, Ordering::Relaxed);
+    }
+
+    /// Whether scripts may call commands that are normally denied to scripts, if these commands end at once.
+    pub fn scripts_may_call_all(&self) -> bool {
+        self.scripts_may_call_all.load(Ordering::Relaxed)
+    }
+
+    /// Whether the node searches for expired keys now.
+    pub fn active_expiry(&self) -> bool {
+        // After a handover, subscribers that are still on their way would miss the events.
+        let is_held_back = self.pause.wait_if_held(true, platform::wall_clock_ms()).is_some()
+            || self.service.arrivals.are_awaited();
+        self.active_expiry.load(Ordering::Relaxed) && self.may_expire() && !is_held_back
+    }
+
+    /// Memory for locking slots from inside the node (expiry, eviction).
+    pub fn scratch() -> Scratch {
+        Scratch::default()
+    }
+
+    /// Takes a checkpoint on a thread of its own and waits for it.
+    ///
+    /// # Errors
+    /// Why there is no new checkpoint, as text for the client.
+    pub async fn checkpoint(self: &Arc<Self>) -> Result<(), String> {
+        let store = self.store.clone();
+        let done = platform::spawn_blocking(move || store.checkpoint()).await;
+        match done {
+            Ok(result) => result.map(|_| ()).map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Asks for a checkpoint in the background.
+    pub fn checkpoint_in_background(&self, reason: &'static str) {
+        if self.checkpoint_wanted.send(reason).is_err() {
+            tracing::warn!(
+                reason,
+                "the node is stopping; the checkpoint asked for is taken at the stop or not at all"
+            );
+        }
+    }
+}
+
+/// A node inside a test.
+#[cfg(test)]
+pub(crate) mod testing;

@@ -1,0 +1,218 @@
+//! Checks that a client's user may run a command, or log in. What is refused is counted, logged, and noted
+//! for ACL LOG.
+
+use holdfast_cluster::gossip::view::DownReason;
+use holdfast_protocol::command_table::arguments::is;
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::command_table::{Category, CommandId, Flag};
+
+use crate::acl::denials::{Refused, cut};
+use crate::acl::{DEFAULT, Denial, Subject, hash_of, uses_data};
+use crate::client::client_line::{CallingClient, describe};
+use crate::client::session::{Proof, Session};
+use crate::node::Node;
+use crate::platform;
+use crate::platform::sabotage::{self, Switch};
+
+/// Where a command is checked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Place {
+    /// As a request of its own, or when it is queued.
+    Request,
+    /// Again, when EXEC runs it.
+    Exec,
+    /// When a script calls it.
+    Script,
+}
+
+/// Gives the client its user's newest rights. `now_ns` was read from the monotonic clock after its requests
+/// had arrived. `false`: the connection is to be closed.
+#[inline]
+pub fn follow_users(node: &Node, session: &mut Session, now_ns: u64) -> bool {
+    session.login.set_in_doubt(node.cluster.as_ref().is_some_and(|cluster| !cluster.knew_users_at(now_ns)));
+    let ends_trial = session.login.is_on_trial() && node.is_sure_of_users();
+    let may_stay = session.follow_users(&node.users);
+    if ends_trial {
+        session.login.end_trial();
+    }
+    may_stay
+}
+
+/// Checks a command of a client for which
+/// [`Login::needs_no_check`](crate::client::session::Login::needs_no_check) is false.
+///
+/// # Errors
+/// NOAUTH or NOPERM, in Redis's words. CLUSTERDOWN if this node cannot rely on its users.
+#[inline(never)]
+pub fn check(node: &Node, session: &Session, subject: &Subject<'_>, place: Place) -> CommandResult {
+    let login = &session.login;
+    if !login.is_authenticated && !subject.spec.has(Flag::NoAuth) {
+        return Err(CommandError::NoAuth);
+    }
+    if let Err(denial) = login.user.check(subject) {
+        return Err(refuse(node, session, subject, denial, place));
+    }
+    if login.is_in_doubt && !may_run_in_doubt(node, session, subject) {
+        return Err(CommandError::Text(why_in_doubt(node).into()));
+    }
+    Ok(())
+}
+
+/// Voters that answer confirm nothing to a node whose start is not recorded, and that takes a leader.
+#[cold]
+fn why_in_doubt(node: &Node) -> String {
+    let why = match node.cluster.as_ref().and_then(|cluster| cluster.view().routes.down) {
+        Some(DownReason::Minority) => {
+            "Most voters do not answer this node, so it cannot tell whether your rights have changed"
+        }
+        _ => {
+            "This node cannot tell yet whether your rights have changed. It waits for the metadata group, which may be electing a leader"
+        }
+    };
+    format!("{} {why}", if node.is_sharded() { "CLUSTERDOWN" } else { "MASTERDOWN" })
+}
+
+/// A node that is cut off serves no data. But operators must be able to look at it, and to mend it from its
+/// own machine. For that it goes by the users that it knew last.
+#[cold]
+fn may_run_in_doubt(node: &Node, session: &Session, Subject { id, spec, words, .. }: &Subject<'_>) -> bool {
+    let from = session.info.address.ip();
+    if sabotage::is_on(Switch::OldUsersTrusted) {
+        true
+    } else if uses_data(spec) || spec.is_in(Category::Scripting) || *id == CommandId::Exec {
+        spec.has(Flag::Readonly) && node.config.snapshot().cluster_allow_reads_when_down
+    } else if matches!(id, CommandId::Sync | CommandId::Psync)
+        || *id == CommandId::HfArchive && words.get(1).is_some_and(|word| is(word, "BACKUP"))
+    {
+        // These copy all data.
+        false
+    } else if spec.has(Flag::Admin) {
+        from.is_loopback() || from == session.info.local_address.ip()
+    } else {
+        !spec.has(Flag::Pubsub) || spec.name.ends_with("unsubscribe")
+    }
+}
+
+/// What the user lacks, as ACL DRYRUN says it.
+pub fn explain(user: &str, subject: &Subject<'_>, denial: Denial) -> String {
+    let object = String::from_utf8_lossy(&object_of(subject, denial)).into_owned();
+    match denial {
+        Denial::Command(name) => format!("User {user} has no permissions to run the '{name}' command"),
+        Denial::Key(_) => format!("User {user} has no permissions to access the '{object}' key"),
+        Denial::Channel(_) => format!("User {user} has no permissions to access the '{object}' channel"),
+        Denial::Database(Some(number)) => {
+            format!("User {user} has no permissions to access database {number}")
+        }
+        Denial::Database(None) => format!("User {user} has no permissions to access all databases"),
+        Denial::SortOption(option) => {
+            format!("{option} option of SORT denied due to insufficient ACL permissions.")
+        }
+    }
+}
+
+fn object_of(subject: &Subject<'_>, denial: Denial) -> Vec<u8> {
+    match denial {
+        Denial::Key(index) | Denial::Channel(index) => cut(subject.words[index]),
+        Denial::Command(name) => name.into(),
+        Denial::Database(Some(number)) => number.to_string().into(),
+        Denial::Database(None) | Denial::SortOption(_) => subject.spec.name.into(),
+    }
+}
+
+#[cold]
+fn refuse(
+    node: &Node,
+    session: &Session,
+    subject: &Subject<'_>,
+    denial: Denial,
+    place: Place,
+) -> CommandError {
+    let (user, stats) = (&session.login.user.name, &node.stats);
+    let explained = explain(user, subject, denial);
+    let (reason, counter, why) = match denial {
+        Denial::Command(_) => ("command", &stats.denied_commands, explained.as_str()),
+        Denial::Key(_) => ("key", &stats.denied_keys, "No permissions to access a key"),
+        Denial::SortOption(_) => ("key", &stats.denied_keys, explained.as_str()),
+        Denial::Channel(_) => ("channel", &stats.denied_channels, "No permissions to access a channel"),
+        Denial::Database(_) => ("database", &stats.denied_databases, "No permissions to access database"),
+    };
+    counter.add(1);
+    let lacks = format!("{} needs a {reason} that the user may not use", subject.spec.name);
+    node.refused_commands.add(session.info.address, user, &lacks, platform::monotonic_ms());
+    let (context, command, text) = match place {
+        Place::Script => ("lua", "eval", format!("ERR ACL failure in script: {why}")),
+        Place::Exec => (
+            "multi",
+            "exec",
+            format!("NOPERM ACLs rules changed between MULTI and EXEC, and now refuse this command: {why}"),
+        ),
+        Place::Request => {
+            let code = if matches!(denial, Denial::SortOption(_)) { "ERR" } else { "NOPERM" };
+            (context_of(session), subject.spec.name, format!("{code} {why}"))
+        }
+    };
+    note(
+        node,
+        session,
+        Refused { reason, context, object: object_of(subject, denial), user: cut(user.as_bytes()) },
+        command,
+    );
+    CommandError::Text(text.into())
+}
+
+fn context_of(session: &Session) -> &'static str {
+    if session.transaction.is_some() { "multi" } else { "toplevel" }
+}
+
+fn note(node: &Node, session: &Session, refused: Refused, command: &'static str) {
+    let now_ms = platform::wall_clock_ms();
+    let client =
+        describe(&session.info, now_ms, &CallingClient { id: session.info.id, command, request_bytes: 0 });
+    node.denials.add(refused, &client, now_ms, node.config.snapshot().acllog_max_len);
+}
+
+/// AUTH, and HELLO with AUTH. Without a name the user is `default`.
+///
+/// # Errors
+/// When there is no such user, it is off, or the password is wrong. The client stays who it was.
+pub fn log_in(node: &Node, session: &mut Session, name: Option<&[u8]>, password: &[u8]) -> CommandResult {
+    let (is_sure, table) = (node.is_sure_of_users(), node.users.table());
+    if name.is_none() && table.default_user().needs_no_password() {
+        return Err(CommandError::Text(
+            "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?".into(),
+        ));
+    }
+    // The hash is made in any case, so that the time does not tell which users exist.
+    let (name, hash) = (name.unwrap_or(DEFAULT.as_bytes()), hash_of(password));
+    let Some(user) = table.get(name).filter(|user| user.accepts(&hash)) else {
+        node.stats.wrong_passwords.add(1);
+        refuse_login(node, session, name, "auth", b"AUTH");
+        return Err(CommandError::WrongPass);
+    };
+    session.log_in(&table, user, (!is_sure).then(|| Proof::Password(hash.into())));
+    Ok(())
+}
+
+/// Logs a client in as the first of these names from its checked certificate whose user is on. If there is
+/// none, it is a client like any other.
+pub fn log_in_by_certificate(node: &Node, session: &mut Session, names: &[String]) {
+    let (is_sure, table) = (node.is_sure_of_users(), node.users.table());
+    if let Some(user) = names.iter().find_map(|name| table.get(name.as_bytes()).filter(|user| user.is_on())) {
+        session.log_in(&table, user, (!is_sure).then_some(Proof::Certificate));
+    } else {
+        node.stats.denied_certificates.add(1);
+        refuse_login(node, session, names.first().map_or(&[], String::as_bytes), "tls-cert", b"");
+    }
+}
+
+fn refuse_login(node: &Node, session: &Session, name: &[u8], reason: &'static str, object: &[u8]) {
+    let table = node.users.table();
+    let (user, why) = match table.get(name) {
+        Some(user) => (&*user.name, if user.is_on() { "wrong password" } else { "the user is off" }),
+        None if reason == "auth" => ("", "there is no such user"),
+        None => ("", "the certificate names no user"),
+    };
+    node.refused_logins.add(session.info.address, user, why, platform::monotonic_ms());
+    let refused = Refused { reason, context: context_of(session), object: object.to_vec(), user: cut(name) };
+    note(node, session, refused, "auth");
+}

@@ -1,0 +1,156 @@
+//! What the tasks of a member share about `service-port`: where it leads, and whether a new master may begin
+//! to run commands. `service/master_watch.rs` keeps it up to date.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+use holdfast_ids::{Epoch, NodeId};
+use parking_lot::Mutex;
+use tokio::sync::futures::OwnedNotified;
+use tokio::sync::{Notify, watch};
+
+use crate::client::forwarding::messages::Handover;
+
+/// Where `service-port` leads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Way {
+    /// Nowhere, for this reason. The port is closed.
+    Closed(&'static str),
+    /// There is no master, but there should be one soon. New connections wait.
+    Waiting,
+    /// To this member, which may be this node.
+    To(NodeId, Epoch),
+}
+
+impl Way {
+    /// That of a member that stops. It is the last one.
+    pub const STOPPING: Self = Self::Closed("stopping");
+}
+
+/// What the tasks of `service-port` need to know of the replica set.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Course {
+    /// Where the port leads.
+    pub way: Way,
+    /// The member to which a handover is under way.
+    pub successor: Option<NodeId>,
+    /// The members that do not answer this one.
+    pub silent: Vec<NodeId>,
+}
+
+/// The state of `service-port`.
+pub struct ServiceState {
+    /// The newest course.
+    pub course: watch::Sender<Course>,
+    /// Whether sessions may run here.
+    pub arrivals: Arrivals,
+    /// How many workers hold published messages back until the log is committed.
+    pub workers_with_messages: AtomicUsize,
+    /// The last attempt to open the port has failed. Another program may have taken it while it was closed.
+    pub cannot_listen: AtomicBool,
+}
+
+impl Default for ServiceState {
+    fn default() -> Self {
+        let course = Course { way: Way::Closed("starting"), successor: None, silent: Vec::new() };
+        Self {
+            course: watch::Sender::new(course),
+            arrivals: Arrivals::default(),
+            workers_with_messages: AtomicUsize::new(0),
+            cannot_listen: AtomicBool::new(false),
+        }
+    }
+}
+
+/// After a handover the new master runs no command until it has its predecessor's scripts and subscribers. A
+/// subscriber that comes later may have missed a message, and is disconnected.
+#[derive(Default)]
+pub struct Arrivals {
+    /// The epoch in which sessions may run here, plus 1; 0 for none.
+    open_epoch: AtomicU64,
+    awaited: Mutex<Awaited>,
+    changed: Arc<Notify>,
+}
+
+#[derive(Default)]
+struct Awaited {
+    /// The epoch whose sessions may still arrive.
+    epoch: Option<Epoch>,
+    announced: Option<Handover>,
+    subscribers: u64,
+}
+
+impl Arrivals {
+    /// Whether sessions may run in this epoch.
+    #[inline]
+    pub fn is_open(&self, epoch: Epoch) -> bool {
+        self.open_epoch.load(Ordering::Acquire) == epoch.0 + 1
+    }
+
+    /// Whether subscribers may still arrive, and count as having missed nothing.
+    pub fn are_awaited(&self) -> bool {
+        self.awaited.lock().epoch.is_some()
+    }
+
+    /// Ends with the next change.
+    pub fn changed(&self) -> OwnedNotified {
+        self.changed.clone().notified_owned()
+    }
+
+    /// Another member leads in this epoch, so its sessions are the ones that a handover would bring.
+    pub fn follow(&self, epoch: Epoch) {
+        let mut awaited = self.awaited.lock();
+        if awaited.epoch.replace(epoch) != Some(epoch) {
+            awaited.subscribers = 0;
+        }
+    }
+
+    /// Takes the predecessor's last word. `None`: its handover was given up.
+    pub fn announce(&self, handover: Option<Handover>) {
+        self.awaited.lock().announced = handover;
+        self.changed.notify_waiters();
+    }
+
+    /// Counts a subscriber that has left this epoch's master. `false`: it comes too late.
+    pub fn count_subscriber(&self, epoch: Epoch) -> bool {
+        let mut awaited = self.awaited.lock();
+        let is_in_time = awaited.epoch == Some(epoch);
+        awaited.subscribers += u64::from(is_in_time);
+        self.changed.notify_waiters();
+        is_in_time
+    }
+
+    /// Whether everything that the predecessor has announced is here.
+    pub fn are_complete(&self) -> bool {
+        let Awaited { epoch, announced, subscribers } = *self.awaited.lock();
+        announced.is_some_and(|it| Some(Epoch(it.epoch)) == epoch && subscribers >= it.subscribers)
+    }
+
+    /// Lets sessions run in this epoch. Subscribers of earlier ones come too late from now on.
+    pub fn open(&self, epoch: Epoch) {
+        let mut awaited = self.awaited.lock();
+        awaited.epoch = None;
+        self.open_epoch.store(epoch.0 + 1, Ordering::Release);
+        self.changed.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_subscribers_that_come_from_the_predecessor_before_any_command_has_run_are_in_time() {
+        let arrivals = Arrivals::default();
+        arrivals.follow(Epoch(4));
+        arrivals.announce(Some(Handover { epoch: 3, subscribers: 0 }));
+        assert!(!arrivals.are_complete(), "that was an earlier master");
+        assert!(arrivals.count_subscriber(Epoch(4)) && !arrivals.count_subscriber(Epoch(3)));
+        arrivals.announce(Some(Handover { epoch: 4, subscribers: 2 }));
+        assert!(!arrivals.are_complete());
+        assert!(arrivals.count_subscriber(Epoch(4)) && arrivals.are_complete());
+        assert!(!arrivals.is_open(Epoch(5)));
+        arrivals.open(Epoch(5));
+        assert!(arrivals.is_open(Epoch(5)) && !arrivals.count_subscriber(Epoch(4)));
+    }
+}

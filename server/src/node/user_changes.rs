@@ -1,0 +1,192 @@
+//! Stores changes of the users: in a cluster in the registry, otherwise in the log.
+
+use std::sync::Arc;
+
+use holdfast_cluster::registry::stored_users::UserRules;
+use holdfast_ids::{ClusterId, DatabaseId, Lsn, ShardId, SlotId};
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_replication::Handle;
+use holdfast_storage::log::{LogHealth, ReplyPoint};
+use holdfast_storage::mutation::{Expiry, Mutation};
+use holdfast_storage::slots::Scratch;
+
+use crate::acl::Users;
+use crate::acl::lines::{self, STORED_KEY};
+use crate::node::Node;
+use crate::platform;
+
+/// Most bytes of all users' lines. The metadata group sends dozens of changes in one message.
+const TEXT_BYTES_MAX: usize = 512 << 10;
+/// For so long a change is tried again while other changes come first.
+const PATIENCE_MS: u64 = 30_000;
+
+/// A change that is stored.
+pub struct Changed<T> {
+    /// What the edit has returned.
+    pub value: T,
+    /// What the reply has to wait for.
+    pub point: ReplyPoint,
+}
+
+/// Changes the users by `edit`, which may run more than once. In a cluster this returns when no node goes by
+/// the old users any more.
+///
+/// # Errors
+/// That of `edit`, or why the change was not stored. After CLUSTERDOWN it may have been.
+pub async fn change<T>(
+    node: Arc<Node>,
+    edit: impl Fn(&mut UserRules) -> CommandResult<T>,
+) -> CommandResult<Changed<T>> {
+    let edited = |stored: Option<&UserRules>| {
+        let mut rules = node.users.base_of_change(stored);
+        let value = edit(&mut rules)?;
+        if lines::text_of(&rules).len() > TEXT_BYTES_MAX {
+            return Err(CommandError::Text(
+                format!("ERR The rules of all users take at most {TEXT_BYTES_MAX} bytes").into(),
+            ));
+        }
+        Ok((rules, value))
+    };
+    let changed = match &node.cluster {
+        Some(cluster) => in_registry(cluster, edited).await?,
+        None => in_log(&node, edited).await?,
+    };
+    node.users.prefer_stored();
+    wake_clients(&node);
+    Ok(changed)
+}
+
+async fn in_registry<T>(
+    cluster: &Handle,
+    edited: impl Fn(Option<&UserRules>) -> CommandResult<(UserRules, T)>,
+) -> CommandResult<Changed<T>> {
+    let (failed, began_ms) = (|text: String| CommandError::Text(text.into()), platform::monotonic_ms());
+    loop {
+        let stored = cluster.view().registry.users.clone();
+        let (rules, value) = edited((stored.version > 0).then_some(&*stored.rules))?;
+        // Also if nothing differs: only the metadata group can tell that this node's users are the newest.
+        if cluster.change_users(stored.change_to(&rules)).await.map_err(failed)? {
+            cluster.await_users(stored.version + 1).await.map_err(failed)?;
+            return Ok(Changed { value, point: ReplyPoint { lsn: Lsn::ZERO, era: 0 } });
+        }
+        if platform::monotonic_ms() - began_ms > PATIENCE_MS {
+            return Err(failed("TRYAGAIN Other clients are changing the users all the time".to_owned()));
+        }
+        platform::sleep_ms(platform::rng().u64(1..20)).await;
+    }
+}
+
+async fn in_log<T>(
+    node: &Node,
+    edited: impl Fn(Option<&UserRules>) -> CommandResult<(UserRules, T)>,
+) -> CommandResult<Changed<T>> {
+    let began_ms = platform::monotonic_ms();
+    loop {
+        // During FAILOVER the successor would not get the record.
+        while let Some(released) = node.pause.wait_if_held(true, platform::wall_clock_ms()) {
+            released.await;
+        }
+        if let Some(changed) = append(node, &edited)? {
+            node.users.follow_log(node.store.slots());
+            return Ok(changed);
+        }
+        if platform::monotonic_ms() - began_ms > PATIENCE_MS {
+            return Err(CommandError::Text("TRYAGAIN This node is changing its role".into()));
+        }
+        platform::sleep_ms(5).await;
+    }
+}
+
+/// `None`: the slots are closed, as they are for a moment after a start.
+fn append<T>(
+    node: &Node,
+    edited: impl Fn(Option<&UserRules>) -> CommandResult<(UserRules, T)>,
+) -> CommandResult<Option<Changed<T>>> {
+    if node.is_replica() {
+        return Err(CommandError::Text(
+            "READONLY This node only reads a member's directory: change the users in its cluster".into(),
+        ));
+    }
+    match node.store.log().health() {
+        LogHealth::Good => {}
+        health => return Err(CommandError::misconf(&health)),
+    }
+    let (slot, mut scratch) = (SlotId::default(), Scratch::default());
+    let mut held = node.store.lock(&[slot], platform::wall_clock_ms(), &mut scratch);
+    if !held.may_change() {
+        return Ok(None);
+    }
+    held.select(DatabaseId::SYSTEM);
+    let (rules, value) = edited(held.visit(slot, Users::in_log).as_ref())?;
+    let text = lines::text_of(&rules).into_bytes();
+    held.mutate_in(
+        slot,
+        &Mutation::SetString { key: STORED_KEY.into(), value: text.into(), expiry: Expiry::Clear },
+    );
+    if let Some(why) = held.take_refusal() {
+        return Err(CommandError::refused(why));
+    }
+    let era = held.era();
+    let lsn = held.commit().map_err(|error| CommandError::misconf(&error))?;
+    Ok(Some(Changed { value, point: ReplyPoint { lsn, era } }))
+}
+
+/// Has the connections of idle clients look at their users, so that those of deleted users end.
+fn wake_clients(node: &Node) {
+    node.clients.all().iter().for_each(|client| client.wake.send());
+}
+
+/// The versions at the last look for changes that other nodes have made.
+#[derive(Default)]
+pub struct FollowedUsers {
+    of_log: u64,
+    of_table: u64,
+    /// The cluster without users that this node has found itself in last.
+    without_users: Option<ClusterId>,
+}
+
+impl FollowedUsers {
+    /// On a lone node: takes the users that its log has. Tells idle clients of any
+    /// change.
+    pub async fn follow(&mut self, node: &Node) {
+        let (slots, users) = (node.store.slots(), &node.users);
+        let of_log = slots.system_version();
+        if std::mem::replace(&mut self.of_log, of_log) != of_log && node.cluster.is_none() {
+            users.follow_log(slots);
+        }
+        let of_table = users.version();
+        if std::mem::replace(&mut self.of_table, of_table) != of_table {
+            wake_clients(node);
+        }
+        if let (Some(cluster), Some(rules)) = (&node.cluster, users.stored()) {
+            self.bring_along(cluster, &rules).await;
+        }
+    }
+
+    /// A node with users has come into a cluster that has none: it was reset, or was a lone node before. If
+    /// that is its own, it stores them there, or it would let everybody in after a restart. It imposes them
+    /// on no others.
+    async fn bring_along(&mut self, cluster: &Handle, rules: &UserRules) {
+        let registry = cluster.view().registry.clone();
+        if registry.users.version > 0
+            || !registry.is_founded()
+            || self.without_users == Some(registry.cluster)
+        {
+            return;
+        }
+        // A replica set that has grown from a lone node has the id of that node's shard.
+        let is_own = registry.shards.contains_key(&ShardId(registry.cluster.0));
+        if registry.nodes.len() > 1 && !is_own {
+            tracing::warn!(
+                "this node has users, and its cluster has none: they count only here, and only until a restart. Any ACL SETUSER here stores them for all nodes"
+            );
+        } else if !registry.nodes.contains_key(&cluster.view().routes.me)
+            || cluster.change_users(registry.users.change_to(rules)).await.is_err()
+        {
+            return;
+        } else {
+            tracing::info!("this node's users are stored in its new cluster");
+        }
+        self.without_users = Some(registry.cluster);
+    }
+}

@@ -1,0 +1,414 @@
+//! FORMAT: the commands that do to a Redis server what a group of records has done here. The same group must
+//! always give the same number of bytes, or a follower could not go on at another node: a change here needs a
+//! new `STREAM_VERSION` in `replicas.rs`.
+//!
+//! ```text
+//! group = PING | command | MULTI command command… EXEC          it begins and ends in database 0
+//! ```
+//!
+//! Where Redis has no command for a mutation, a script stands in. So it does where only newer servers have
+//! one: an unknown command would cost an older server the whole transaction.
+
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+
+use holdfast_commands::partitioned_set::is_partitioned;
+use holdfast_ids::DatabaseId;
+use holdfast_lua::library_format;
+use holdfast_protocol::resp::as_client::write_request;
+use holdfast_storage::log::{RecordView, view_checked_record};
+use holdfast_storage::mutation::{Bin, Expiry, ListEnd, Mutation, decode_body};
+use holdfast_storage::rdb::{self, Dialect};
+use holdfast_storage::types::stream::{Counters, StreamId};
+use holdfast_storage::types::{ValueRef, value_format};
+use holdfast_storage::{MOVING, is_note};
+
+use crate::acl::lines::STORED_KEY;
+
+/// ARGV: times and fields in turn; 0 removes the expiry. HPERSIST alone does not save a field whose time is
+/// over at a follower that is Redis 8.8.
+const EXPIRE_FIELDS: &str = "for i=1,#ARGV,2 do if ARGV[i]=='0' \
+    then redis.pcall('HPEXPIREAT',KEYS[1],'70368744177663','FIELDS',1,ARGV[i+1]) \
+    redis.pcall('HPERSIST',KEYS[1],'FIELDS',1,ARGV[i+1]) \
+    else redis.pcall('HPEXPIREAT',KEYS[1],ARGV[i],'FIELDS',1,ARGV[i+1]) end end";
+/// ARGV: index, value, mark.
+const INSERT: &str = "local k,old=KEYS[1],redis.call('LINDEX',KEYS[1],ARGV[1]) \
+    if not old then return redis.call('RPUSH',k,ARGV[2]) end \
+    redis.call('LSET',k,ARGV[1],ARGV[3]) redis.call('LINSERT',k,'AFTER',ARGV[3],old) redis.call('LSET',k,ARGV[1],ARGV[2])";
+/// ARGV: count.
+const TRIM: &str = "redis.call('XTRIM',KEYS[1],'MAXLEN',redis.call('XLEN',KEYS[1])-ARGV[1])";
+/// ARGV: last ID, entries added, greatest deleted ID. XSETID of Redis 6.2 takes no counters.
+const SET_COUNTERS: &str = "local k=KEYS[1] if redis.call('EXISTS',k)==0 then \
+    redis.call('XGROUP','CREATE',k,'g',0,'MKSTREAM') redis.call('XGROUP','DESTROY',k,'g') end \
+    if redis.pcall('XSETID',k,ARGV[1],'ENTRIESADDED',ARGV[2],'MAXDELETEDID',ARGV[3]).err then redis.call('XSETID',k,ARGV[1]) end";
+/// ARGV: group, last ID, entries read.
+const SET_GROUP: &str = "local k,g=KEYS[1],ARGV[1] \
+    if redis.pcall('XGROUP','SETID',k,g,ARGV[2]).err then redis.call('XGROUP','CREATE',k,g,ARGV[2]) end \
+    redis.pcall('XGROUP','SETID',k,g,ARGV[2],'ENTRIESREAD',ARGV[3])";
+/// ARGV: group, consumer, time, last ID.
+const DELIVER: &str = "local k,g=KEYS[1],ARGV[1] for _,i in ipairs(redis.call('XINFO','GROUPS',k)) do if i[2]==g then \
+    for _,e in ipairs(redis.call('XRANGE',k,'('..i[8],ARGV[4])) do \
+    redis.call('XCLAIM',k,g,ARGV[2],0,e[1],'TIME',ARGV[3],'RETRYCOUNT',1,'FORCE','JUSTID') end end end";
+/// ARGV: group, ID, deliveries. Without XNACK the entry waits with a consumer that has no name.
+const RELEASE: &str = "local k,g=KEYS[1],ARGV[1] \
+    if type(redis.pcall('XNACK',k,g,'FAIL','IDS',1,ARGV[2],'RETRYCOUNT',ARGV[3],'FORCE'))=='table' then \
+    redis.call('XCLAIM',k,g,'',0,ARGV[2],'TIME',0,'RETRYCOUNT',ARGV[3],'FORCE','JUSTID') end";
+
+/// Fields whose expiry one script sets.
+const FIELDS_AT_ONCE: usize = 1000;
+
+/// Most bytes of the commands for one group, or for one key of a file. They may be many times those of the
+/// records, because a key is repeated for each element that is removed or claimed.
+const BYTES_MAX: usize = 256 << 20;
+
+/// Why a follower needs a new file: no commands can do what a group has done.
+pub type NeedsFile = &'static str;
+
+/// See [`NeedsFile`].
+pub const PARTITIONED: NeedsFile =
+    "Redis cannot hold a partitioned sorted set, and this shard has parts of one";
+
+/// See [`NeedsFile`].
+pub const UNREADABLE: NeedsFile = "a newer version has written a value or a library";
+
+/// Commands that are being written.
+#[derive(Default)]
+pub struct Commands {
+    bytes: Vec<u8>,
+    count: usize,
+    /// The follower's database, and that of the next command.
+    selected: DatabaseId,
+    database: DatabaseId,
+    /// Commands were left out, because of [`BYTES_MAX`].
+    is_cut: bool,
+}
+
+fn digits(number: impl ToString) -> Vec<u8> {
+    number.to_string().into_bytes()
+}
+
+/// As Redis counts deliveries, which stops at the greatest 64-bit integer.
+fn deliveries(count: u32) -> Vec<u8> {
+    digits(if count == u32::MAX { i64::MAX } else { count.into() })
+}
+
+impl Commands {
+    fn select(&mut self) {
+        if std::mem::replace(&mut self.selected, self.database) != self.database {
+            write_request(&mut self.bytes, &[b"SELECT", &digits(self.database.0)[..]]);
+            self.count += 1;
+        }
+    }
+
+    fn add(&mut self, words: &[&[u8]]) {
+        self.is_cut |= self.bytes.len() > BYTES_MAX;
+        if self.is_cut {
+            return;
+        }
+        self.select();
+        write_request(&mut self.bytes, words);
+        self.count += 1;
+    }
+
+    fn add_with<W: AsRef<[u8]>>(&mut self, first: &[&[u8]], more: &[W]) {
+        self.add(&first.iter().copied().chain(more.iter().map(W::as_ref)).collect::<Vec<_>>());
+    }
+
+    fn run<W: AsRef<[u8]>>(&mut self, script: &str, key: &[u8], arguments: &[W]) {
+        self.add_with(&[b"EVAL", script.as_bytes(), b"1", key], arguments);
+    }
+
+    /// Takes the bytes away. They end in database 0.
+    ///
+    /// # Errors
+    /// When they are not complete.
+    pub fn take(&mut self) -> Result<Vec<u8>, NeedsFile> {
+        if self.is_cut {
+            return Err("one change takes more than 256 MB of commands");
+        }
+        self.database = DatabaseId::ZERO;
+        self.select();
+        Ok(std::mem::take(&mut self.bytes))
+    }
+
+    /// Bytes that were not taken away.
+    pub fn length(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Adds a library of functions.
+    pub fn load_library(&mut self, code: &[u8]) {
+        self.add(&[b"FUNCTION", b"LOAD", b"REPLACE", code]);
+    }
+
+    /// Adds what a payload that all servers read has no place for: expiry times of fields, the counters of
+    /// streams, and pending entries without a consumer.
+    pub fn complete(&mut self, database: DatabaseId, key: &[u8], value: ValueRef<'_>) {
+        self.database = database;
+        if let ValueRef::Hash(hash) = value
+            && hash.volatile_len() > 0
+        {
+            self.expire_fields(
+                key,
+                hash.iter().filter_map(|(field, _)| Some((hash.expiry_ms(field)?, field))),
+            );
+        }
+        let ValueRef::Stream(stream) = value else { return };
+        if !stream.are_counters_evident() {
+            self.set_counters(key, stream.counters());
+            stream
+                .groups()
+                .for_each(|(name, group)| self.set_group(key, name, group.last_id(), group.entries_read()));
+        }
+        for (name, group) in stream.groups() {
+            for pending in group.longest_idle_first().take(group.released_len()) {
+                self.run(RELEASE, key, &[name, &digits(pending.id), &deliveries(pending.count)]);
+            }
+        }
+    }
+
+    fn expire_fields<'f>(&mut self, key: &[u8], fields: impl Iterator<Item = (u64, &'f [u8])>) {
+        let words: Vec<Bin<'_>> =
+            fields.flat_map(|(at_ms, field)| [digits(at_ms).into(), field.into()]).collect();
+        words.chunks(2 * FIELDS_AT_ONCE).for_each(|words| self.run(EXPIRE_FIELDS, key, words));
+    }
+
+    fn set_counters(&mut self, key: &[u8], Counters { last_id, added, max_deleted }: Counters) {
+        self.run(SET_COUNTERS, key, &[digits(last_id), digits(added), digits(max_deleted)]);
+    }
+
+    fn set_group(&mut self, key: &[u8], group: &[u8], last_id: StreamId, entries_read: Option<u64>) {
+        self.run(SET_GROUP, key, &[group, &digits(last_id), &entries_read.map_or(digits(-1), digits)]);
+    }
+
+    fn restore(&mut self, key: &[u8], value: &[u8], expiry: Expiry) -> Result<(), NeedsFile> {
+        let value = value_format::decode(value).map_err(|_| UNREADABLE)?;
+        if is_partitioned(Some(value.as_ref())) {
+            return Err(PARTITIONED);
+        }
+        let at_ms = match expiry {
+            Expiry::Clear => 0,
+            Expiry::At(at_ms) => at_ms.max(1),
+            Expiry::Keep => return Err("a value was replaced, and its expiry was kept"),
+        };
+        let payload = rdb::write_as(value.as_ref(), 0, Dialect::Oldest).unwrap_or_default();
+        self.add(&[b"RESTORE", key, &digits(at_ms), &payload, b"REPLACE", b"ABSTTL"]);
+        self.complete(self.database, key, value.as_ref());
+        Ok(())
+    }
+
+    /// Adds the commands for a change of clients' data.
+    fn change(&mut self, mutation: &Mutation<'_>, record: &RecordView<'_>) -> Result<(), NeedsFile> {
+        let flat = |pairs: &[(Bin<'_>, Bin<'_>)]| -> Vec<Vec<u8>> {
+            pairs.iter().flat_map(|(name, value)| [name.to_vec(), value.to_vec()]).collect()
+        };
+        let texts = |ids: &[StreamId]| ids.iter().map(digits).collect::<Vec<_>>();
+        // An element that no list has: it depends on the record that the list's last change is in.
+        let mark = || format!("holdfast:{:032x}", xxhash_rust::xxh3::xxh3_128(record.bytes)).into_bytes();
+        match mutation {
+            Mutation::SetString { key, value, expiry } => match expiry {
+                Expiry::Clear => self.add(&[b"SET", key, value]),
+                Expiry::Keep => self.add(&[b"SET", key, value, b"KEEPTTL"]),
+                Expiry::At(at_ms) => self.add(&[b"SET", key, value, b"PXAT", &digits(at_ms.max(&1))]),
+            },
+            Mutation::SetInteger { key, value } => self.add(&[b"SET", key, &digits(value), b"KEEPTTL"]),
+            // SETRANGE without bytes neither creates nor pads.
+            Mutation::SpliceString { key, offset, bytes } if bytes.is_empty() => {
+                match offset.checked_sub(1) {
+                    Some(last) => self.add(&[b"BITFIELD", key, b"INCRBY", b"u8", &digits(8 * last), b"0"]),
+                    None => self.add(&[b"APPEND", key, b""]),
+                }
+            }
+            Mutation::SpliceString { key, offset, bytes } => {
+                self.add(&[b"SETRANGE", key, &digits(offset), bytes])
+            }
+            Mutation::Delete { key, .. } => self.add(&[b"UNLINK", key]),
+            Mutation::ExpireAt { key, at_ms } => self.add(&[b"PEXPIREAT", key, &digits(at_ms)]),
+            Mutation::Persist { key } => self.add(&[b"PERSIST", key]),
+            Mutation::Rename { from, to } => self.add(&[b"RENAME", from, to]),
+            Mutation::Copy { from, to } => self.add(&[b"COPY", from, to, b"REPLACE"]),
+            Mutation::Restore { key, value, expiry } => self.restore(key, value, *expiry)?,
+            Mutation::HashSet { key, pairs } => self.add_with(&[b"HSET", key], &flat(pairs)),
+            Mutation::HashDelete { key, fields } | Mutation::FieldsExpired { key, fields } => {
+                self.add_with(&[b"HDEL", key], fields);
+            }
+            Mutation::FieldsExpireAt { key, at_ms, fields } => {
+                self.expire_fields(key, fields.iter().map(|field| (*at_ms, &**field)));
+            }
+            Mutation::ListPush { key, end, values } => {
+                self.add_with(&[if *end == ListEnd::Left { b"LPUSH" } else { b"RPUSH" }, key], values);
+            }
+            Mutation::ListPop { key, end, count } => {
+                self.add(&[if *end == ListEnd::Left { b"LPOP" } else { b"RPOP" }, key, &digits(count)]);
+            }
+            Mutation::ListSet { key, index, value } => self.add(&[b"LSET", key, &digits(index), value]),
+            Mutation::ListInsert { key, index, value } => {
+                self.run(INSERT, key, &[&digits(index)[..], value, &mark()])
+            }
+            Mutation::ListRemove { key, indexes } => {
+                let mark = mark();
+                indexes.iter().for_each(|index| self.add(&[b"LSET", key, &digits(index), &mark]));
+                self.add(&[b"LREM", key, &digits(indexes.len()), &mark]);
+            }
+            Mutation::ListTrim { key, length: 0, .. } => self.add(&[b"UNLINK", key]),
+            Mutation::ListTrim { key, start, length } => {
+                self.add(&[b"LTRIM", key, &digits(start), &digits(start + length - 1)]);
+            }
+            Mutation::SetAdd { key, members } => self.add_with(&[b"SADD", key], members),
+            Mutation::SetRemove { key, members } => self.add_with(&[b"SREM", key], members),
+            Mutation::SortedSetAdd { key, entries } => {
+                if entries.iter().any(|(score, _)| *score == 0.0 && score.is_sign_negative()) {
+                    return Err(PARTITIONED);
+                }
+                let scored =
+                    |(score, member): &(f64, Bin<'_>)| [format!("{score:e}").into_bytes(), member.to_vec()];
+                self.add_with(&[b"ZADD", key], &entries.iter().flat_map(scored).collect::<Vec<_>>());
+            }
+            Mutation::SortedSetRemove { key, members } => self.add_with(&[b"ZREM", key], members),
+            Mutation::StreamAdd { key, id, fields } => {
+                self.add_with(&[b"XADD", key, &digits(id)], &flat(fields))
+            }
+            Mutation::StreamDelete { key, ids } => self.add_with(&[b"XDEL", key], &texts(ids)),
+            Mutation::StreamTrim { key, count } => self.run(TRIM, key, &[digits(count)]),
+            Mutation::StreamSet { key, counters } => self.set_counters(key, *counters),
+            Mutation::GroupSet { key, group, last_id, entries_read } => {
+                self.set_group(key, group, *last_id, *entries_read)
+            }
+            Mutation::GroupDelete { key, group } => self.add(&[b"XGROUP", b"DESTROY", key, group]),
+            Mutation::ConsumerSet { key, group, consumer, .. } => {
+                self.add(&[b"XGROUP", b"CREATECONSUMER", key, group, consumer]);
+            }
+            Mutation::ConsumerDelete { key, group, consumer } => {
+                self.add(&[b"XGROUP", b"DELCONSUMER", key, group, consumer])
+            }
+            Mutation::Deliver { key, group, consumer, at_ms, upto, entries_read } => {
+                self.run(DELIVER, key, &[&**group, consumer, &digits(at_ms), &digits(upto)]);
+                self.set_group(key, group, *upto, *entries_read);
+            }
+            Mutation::Claim { key, group, consumer, at_ms, entries } => {
+                for (id, count) in entries {
+                    let (id, at_ms, count) = (digits(id), digits(at_ms), deliveries(*count));
+                    let options: [&[u8]; 6] = [b"TIME", &at_ms, b"RETRYCOUNT", &count, b"FORCE", b"JUSTID"];
+                    self.add_with(&[b"XCLAIM", key, group, consumer, b"0", &id], &options);
+                }
+            }
+            Mutation::Acknowledge { key, group, ids } => self.add_with(&[b"XACK", key, group], &texts(ids)),
+            Mutation::Release { key, group, entries } => {
+                for (id, count) in entries {
+                    self.run(RELEASE, key, &[&**group, &digits(id), &deliveries(*count)]);
+                }
+            }
+            // What a stream remembers of its producers' messages stays behind.
+            Mutation::IdempotencySet { .. }
+            | Mutation::IdempotencyAdd { .. }
+            | Mutation::IdempotencyExpired { .. } => {}
+            // The log does not say whether one slot was meant or all, nor in which order with other slots.
+            Mutation::FlushSlot | Mutation::SwapDatabases { .. } => {
+                return Err("keys were flushed, or databases swapped");
+            }
+            Mutation::RestoreMore { .. } => {
+                return Err("a value was written that is too large for one record");
+            }
+            Mutation::Database { database } => self.database = *database,
+        }
+        Ok(())
+    }
+
+    /// Adds the commands for a change of the system's database. New libraries are only collected, because an
+    /// old one of the same name may be deleted by a later record.
+    fn change_system(
+        &mut self,
+        mutation: &Mutation<'_>,
+        libraries: &mut Vec<Vec<u8>>,
+    ) -> Result<(), NeedsFile> {
+        match mutation.key() {
+            Some(MOVING) => return Err("slots have moved"),
+            Some(name) if !is_note(name) && name != STORED_KEY => {
+                if let Mutation::SetString { value, .. } = mutation {
+                    libraries.push(library_format::decode(value).ok_or(UNREADABLE)?.1);
+                } else {
+                    write_request(&mut self.bytes, &[b"FUNCTION", &b"DELETE"[..], name]);
+                    self.count += 1;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// Appends the commands for one group of checked records, which begins at `lsn`.
+///
+/// # Errors
+/// When there are none. Nothing was appended then.
+pub fn translate(group: &[u8], lsn: holdfast_ids::Lsn, out: &mut Vec<u8>) -> Result<(), NeedsFile> {
+    let (mut commands, mut libraries, mut at) = (Commands::default(), Vec::new(), 0);
+    while at < group.len() {
+        let record = view_checked_record(&group[at..], lsn.advance(at as u64));
+        at += record.bytes.len();
+        commands.database = DatabaseId::ZERO;
+        let mut done = Ok(());
+        let read = decode_body(record.body, |mutation| {
+            done = done.and_then(|()| match commands.database {
+                _ if matches!(mutation, Mutation::Database { .. }) => commands.change(&mutation, &record),
+                DatabaseId::SYSTEM => commands.change_system(&mutation, &mut libraries),
+                DatabaseId::PARTS => Err(PARTITIONED),
+                _ => commands.change(&mutation, &record),
+            });
+        });
+        read.map_err(|_| UNREADABLE).and(done)?;
+    }
+    commands.database = DatabaseId::ZERO;
+    libraries.iter().for_each(|code| commands.load_library(code));
+    let bytes = commands.take()?;
+    match commands.count {
+        // So each offset belongs to one place, and the master's notes tell an idle follower that it lives.
+        0 => write_request(out, &["PING"]),
+        1 => out.extend_from_slice(&bytes),
+        _ => {
+            write_request(out, &["MULTI"]);
+            out.extend_from_slice(&bytes);
+            write_request(out, &["EXEC"]);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_protocol::resp::Answer;
+
+    use super::*;
+    use crate::node::testing::TestNode;
+
+    #[test]
+    fn groups_give_the_commands_that_they_gave_in_version_1() {
+        let test = TestNode::standalone();
+        let (mut client, log) = (test.client(), test.node.store.log());
+        let mut commands_of = |request: &str| {
+            let (from, mut group, mut out) = (log.end().lsn, Vec::new(), Vec::new());
+            client.call(request);
+            log.write_up_to(log.end().lsn).unwrap();
+            log.read_chunk(from, 1 << 20, &mut group).unwrap();
+            translate(&group, from, &mut out)?;
+            let (mut rest, mut words) = (&out[..], Vec::new());
+            while let Some(Answer::Array(command)) = Answer::read(&mut rest) {
+                let text =
+                    |word| if let Answer::Bulk(word) = word { String::from_utf8(word).ok() } else { None };
+                words.extend(command.into_iter().filter_map(text));
+            }
+            Ok::<_, NeedsFile>(words.join(" "))
+        };
+        for (request, expected) in [
+            ("INCR n", "SET n 1 KEEPTTL"),
+            ("ZADD z 1.5 a -inf b", "ZADD z 1.5e0 a -inf b"),
+            ("SELECT 2", "PING"),
+            ("SET k v PXAT 99999999999999", "MULTI SELECT 2 SET k v PXAT 99999999999999 SELECT 0 EXEC"),
+        ] {
+            assert_eq!(commands_of(request).as_deref(), Ok(expected));
+        }
+        assert!(commands_of("FLUSHDB").is_err());
+        let key = "k".repeat(1 << 20);
+        assert!(commands_of(&format!("RPUSH {key} y{}", " x".repeat(300))).is_ok());
+        assert!(commands_of(&format!("LREM {key} 0 x")).is_err(), "it would be 300 MB");
+    }
+}

@@ -1,0 +1,125 @@
+//! The file with which a follower begins. It is written to the node's disk at full speed, and sent from
+//! there: what commands change meanwhile waits in memory until it is written, and must not wait for a slow
+//! client.
+
+use std::io;
+
+use holdfast_commands::partitioned_set::is_partitioned;
+use holdfast_ids::DatabaseId;
+use holdfast_lua::library_format;
+use holdfast_storage::is_note;
+use holdfast_storage::log::ReplyPoint;
+use holdfast_storage::rdb::Dialect;
+use holdfast_storage::rdb::file::{Checksum, PartWriter};
+use holdfast_storage::store::{SnapshotError, TemporaryFile};
+use holdfast_storage::types::ValueRef;
+
+use super::commands::{Commands, PARTITIONED, UNREADABLE};
+use super::host::Host;
+use super::replicas::{Place, Wishes};
+use crate::acl::lines::STORED_KEY;
+use crate::config::RdbFormat;
+
+/// Bytes that are written, and read, at once.
+const PIECE_BYTES: usize = 512 << 10;
+
+/// A file that is ready to be sent, and the commands that complete it.
+pub struct File {
+    /// The moment of its data.
+    pub point: ReplyPoint,
+    head: Vec<u8>,
+    parts: TemporaryFile,
+    commands: TemporaryFile,
+    checksum: Checksum,
+    /// Bytes of the parts, and then of the commands, that were given out.
+    given: u64,
+}
+
+/// Makes a file of the data as they are now. `is_wanted` is asked now and then.
+///
+/// # Errors
+/// Why there is none.
+pub fn make_file(
+    node: &dyn Host,
+    wishes: &Wishes,
+    is_wanted: impl Fn() -> bool,
+) -> Result<File, Box<dyn std::error::Error + Send + Sync>> {
+    let store = &**node.store();
+    let mut writer = PartWriter::new(match node.config().snapshot().rdb_format {
+        _ if !wishes.is_file_only => Dialect::Oldest,
+        RdbFormat::Redis => Dialect::Redis,
+        RdbFormat::Valkey => Dialect::Valkey,
+    });
+    let new_file = || store.temporary_file().map_err(SnapshotError::File);
+    let append =
+        |file: &mut TemporaryFile, bytes: Vec<u8>| file.append(store, &bytes).map_err(SnapshotError::File);
+    let (mut parts, mut commands, mut completing) = (new_file()?, new_file()?, Commands::default());
+    let snapshot = store.snapshot()?;
+    let point = snapshot.point;
+    snapshot.read(|database, key, value, expires_at_ms| {
+        match (database, value) {
+            (DatabaseId::SYSTEM, ValueRef::String(stored)) if !is_note(key) && key != STORED_KEY => {
+                let (_, code) =
+                    library_format::decode(stored.bytes(&mut itoa::Buffer::new())).ok_or(UNREADABLE)?;
+                // A follower that cannot load its file has lost its data. One that refuses a command goes on.
+                if wishes.is_file_only { writer.library(&code) } else { completing.load_library(&code) }
+            }
+            _ if database == DatabaseId::SYSTEM || wishes.is_functions_only => {}
+            _ if is_partitioned(Some(value)) => {
+                return Err(format!("{PARTITIONED}: \"{}\"", key.escape_ascii()).into());
+            }
+            (DatabaseId::PARTS, _) => return Err(PARTITIONED.into()),
+            _ => {
+                writer.key(database.0, key, value, expires_at_ms);
+                if !wishes.is_file_only {
+                    completing.complete(database, key, value);
+                }
+            }
+        }
+        if writer.bytes().len() + completing.length() >= PIECE_BYTES {
+            append(&mut parts, std::mem::take(writer.bytes()))?;
+            append(&mut commands, completing.take()?)?;
+            is_wanted().then_some(()).ok_or("the client has left")?;
+        }
+        Ok::<(), Box<dyn std::error::Error + Send + Sync>>(())
+    })?;
+    let head = writer.finish();
+    append(&mut parts, std::mem::take(writer.bytes()))?;
+    append(&mut commands, completing.take()?)?;
+    Ok(File { point, head, parts, commands, checksum: Checksum::default(), given: 0 })
+}
+
+impl File {
+    /// The length of the file alone, in bytes.
+    pub fn length(&self) -> u64 {
+        (self.head.len() + self.checksum.bytes().len()) as u64 + self.parts.length()
+    }
+
+    /// Where the log's commands begin. Those that complete the file are the first bytes of the stream.
+    pub fn place(&self) -> Place {
+        Place { offset: self.commands.length(), lsn: self.point.lsn }
+    }
+
+    /// The next bytes of the file, and then of its commands; none at the end.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub fn next_piece(&mut self) -> io::Result<Vec<u8>> {
+        let from = self.given;
+        let mut piece = match from.checked_sub(self.parts.length()) {
+            Some(from) => self.commands.read(from, PIECE_BYTES)?,
+            None => self.parts.read(from, PIECE_BYTES)?,
+        };
+        self.given += piece.len() as u64;
+        if from < self.parts.length() {
+            if from == 0 {
+                piece = [&self.head[..], &piece].concat();
+            }
+            self.checksum.add(&piece);
+            if self.given == self.parts.length() {
+                piece.extend(self.checksum.bytes());
+            }
+        }
+        Ok(piece)
+    }
+}

@@ -1,0 +1,216 @@
+//! FORMAT: Redis and Valkey servers that follow this node (PSYNC), and where each is in the log.
+//!
+//! A follower knows a stream's id, and how many of its bytes it has got. The stream is a function of the log
+//! (`psync/commands.rs`). So from one known place on, every member of the shard can count to the follower's.
+//! The id has the first such place. Later ones are notes in slot 0 of the system's database.
+//!
+//! ```text
+//! id    = LSN, 16 hexadecimal digits | offset, 14 | check, 10
+//! check = xxh3 of the text "version shard epoch" and the 30 digits before it; the epoch is that of the record before the LSN
+//! note  = ":follower " id → offset " " LSN
+//! ```
+//!
+//! An id is good for one epoch, because only within an epoch the same LSN means the same records.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_storage::FOLLOWER;
+use holdfast_storage::keyspace::Keyspace;
+use holdfast_storage::log::Log;
+use holdfast_storage::store::{NeededByReplicas, Store};
+use holdfast_storage::types::ValueRef;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+/// Raise this when `psync/commands.rs` makes other bytes of the same log. Followers then get a new file.
+const STREAM_VERSION: u8 = 1;
+/// Most followers at a time, and most places that are kept for those that have left.
+pub const FOLLOWERS_MAX: usize = 16;
+
+/// A place between two groups of records.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Place {
+    /// Bytes of the stream before it.
+    pub offset: u64,
+    /// Where it is in the log.
+    pub lsn: Lsn,
+}
+
+impl Place {
+    /// The id of a stream that begins here.
+    pub fn id(self, log: &Log) -> String {
+        let digits = format!("{:016x}{:014x}", self.lsn.0, self.offset);
+        format!("{digits}{}", self.check(log, &digits))
+    }
+
+    /// Where the stream with this id began.
+    pub fn of_id(id: &str) -> Option<Self> {
+        let number = |digits| u64::from_str_radix(id.get(digits)?, 16).ok();
+        Some(Self { lsn: Lsn(number(0..16)?), offset: number(16..30)? })
+    }
+
+    /// Whether the log up to here is the one from which the stream with this id was made.
+    pub fn is_in_stream(self, id: &str, log: &Log) -> bool {
+        id.split_at_checked(30).is_some_and(|(digits, check)| check == self.check(log, digits))
+    }
+
+    fn check(self, log: &Log, digits: &str) -> String {
+        let before = log.epoch_history().into_iter().rfind(|(_, first)| *first < self.lsn);
+        let epoch = before.map_or(0, |(epoch, _)| epoch.0);
+        let text = format!("{STREAM_VERSION} {} {epoch}{digits}", log.owner());
+        format!("{:010x}", xxhash_rust::xxh3::xxh3_64(text.as_bytes()) >> 24)
+    }
+
+    /// The text of a note.
+    pub fn text(self) -> String {
+        format!("{} {}", self.offset, self.lsn.0)
+    }
+
+    fn of_text(text: &[u8]) -> Option<Self> {
+        let (offset, lsn) = std::str::from_utf8(text).ok()?.split_once(' ')?;
+        Some(Self { offset: offset.parse().ok()?, lsn: Lsn(lsn.parse().ok()?) })
+    }
+}
+
+/// The ids and places of the notes among these keys.
+pub fn notes(keys: &Keyspace) -> Vec<(String, Place)> {
+    let mut found = Vec::new();
+    keys.for_each(|key, value, _| {
+        if let (Some(id), ValueRef::String(text)) = (key.strip_prefix(FOLLOWER.as_bytes()), value)
+            && let Some(place) = Place::of_text(text.bytes(&mut itoa::Buffer::new()))
+        {
+            found.push((String::from_utf8_lossy(id).into_owned(), place));
+        }
+    });
+    found
+}
+
+/// What a client has asked for with REPLCONF, and with PSYNC or SYNC.
+#[derive(Clone, Default, Debug)]
+pub struct Wishes {
+    /// The port on which it serves its own clients.
+    pub port: u16,
+    /// It wants the file and no stream.
+    pub is_file_only: bool,
+    /// It wants no keys in the file.
+    pub is_functions_only: bool,
+    /// It has sent PSYNC or SYNC. The connection takes no more commands.
+    pub has_asked: bool,
+    /// The arguments of PSYNC: a stream's id, and the number of the next byte, counted from 1.
+    pub goes_on_at: Option<(String, i64)>,
+}
+
+/// A follower that is connected.
+#[derive(Clone, Debug)]
+pub struct Follower {
+    /// Its host, and the port that it has named.
+    pub address: SocketAddr,
+    /// Its stream; `None` while its file is being made.
+    pub id: Option<String>,
+    /// It has said that it has applied the stream up to here, or it will begin here.
+    pub place: Place,
+    /// It has loaded its file.
+    pub is_online: bool,
+    /// When it was heard last, monotonic clock, ms.
+    pub heard_ms: u64,
+}
+
+#[derive(Default)]
+struct Known {
+    /// By the id of their client.
+    connected: BTreeMap<u64, Follower>,
+    /// The last places of those that have left, the newest last. A replica cannot write notes.
+    left: Vec<(String, Place)>,
+    /// The notes, as they were read last.
+    noted: Vec<(String, Place)>,
+}
+
+/// The node's followers.
+pub struct Followers {
+    known: Mutex<Known>,
+    /// One file is made at a time.
+    pub making_file: Arc<Semaphore>,
+    /// Why the last file was not made, and until when that is the answer, monotonic clock, ms. A follower
+    /// asks again at once, and an attempt may read all data before it fails.
+    pub failure: Mutex<(String, u64)>,
+}
+
+impl Default for Followers {
+    fn default() -> Self {
+        Self { known: Mutex::default(), making_file: Arc::new(Semaphore::new(1)), failure: Mutex::default() }
+    }
+}
+
+impl Followers {
+    /// Adds a client's follower, or notes its new state. `false`: there are too many.
+    pub fn set(&self, client: u64, follower: &Follower) -> bool {
+        let connected = &mut self.known.lock().connected;
+        let has_room = connected.len() < FOLLOWERS_MAX || connected.contains_key(&client);
+        has_room.then(|| connected.insert(client, follower.clone())).is_some()
+    }
+
+    /// The client has disconnected.
+    pub fn remove(&self, client: u64) {
+        let Known { connected, left, .. } = &mut *self.known.lock();
+        if let Some(Follower { id: Some(id), place, .. }) = connected.remove(&client) {
+            left.push((id, place));
+            left.drain(..left.len().saturating_sub(FOLLOWERS_MAX));
+        }
+    }
+
+    /// Those that are connected.
+    pub fn connected(&self) -> Vec<Follower> {
+        self.known.lock().connected.values().cloned().collect()
+    }
+
+    /// The places that are known of the stream with this id. Waits for slot 0.
+    pub fn places(&self, id: &str, store: &Store) -> Vec<Place> {
+        let mut all = store.slots().with(SlotId::default(), |slot| notes(slot.keyspace(DatabaseId::SYSTEM)));
+        let known = self.known.lock();
+        all.extend_from_slice(&known.left);
+        all.extend(known.connected.values().filter_map(|one| Some((one.id.clone()?, one.place))));
+        all.into_iter().filter(|(of, _)| of == id).map(|(_, place)| place).chain(Place::of_id(id)).collect()
+    }
+
+    /// Tells the store which log the followers of any member of the shard need. One that is not connected
+    /// here is given up when it is more than `retain_bytes` behind.
+    pub fn keep_log(&self, store: &Store, retain_bytes: u64) {
+        let Known { connected, left, noted } = &mut *self.known.lock();
+        store
+            .slots()
+            .with_if_unlocked(SlotId::default(), |slot| *noted = notes(slot.keyspace(DatabaseId::SYSTEM)));
+        let oldest = Lsn(store.log().end().lsn.0.saturating_sub(retain_bytes));
+        let absent = left.iter().chain(&*noted).map(|(_, place)| place.lsn).filter(|lsn| *lsn >= oldest);
+        let lsns = |is_online| {
+            connected.values().filter(move |one| one.is_online == is_online).map(|one| one.place.lsn)
+        };
+        store.set_needed_by_followers(NeededByReplicas {
+            for_full_copy: lsns(false).min(),
+            for_lagging_replicas: absent.chain(lsns(true)).min(),
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::testing::TestNode;
+
+    #[test]
+    fn an_id_has_its_place_and_is_good_for_one_shard_and_epoch() {
+        let test = TestNode::standalone();
+        assert_eq!(test.client().call("SET k v"), "OK");
+        let log = test.node.store.log();
+        let place = Place { offset: 0x1234, lsn: log.end().lsn };
+        let id = place.id(log);
+        assert_eq!((id.len(), &id[16..30], Place::of_id(&id)), (40, "00000000001234", Some(place)));
+        assert_eq!(Place::of_text(b"4660 7"), Some(Place { lsn: Lsn(7), ..place }));
+        let later = holdfast_ids::Epoch(log.epoch().0 + 1);
+        let after = log.start_epoch(later, test.node.store.node_id(), 1).unwrap();
+        assert!(place.is_in_stream(&id, log) && !Place { lsn: after, ..place }.is_in_stream(&id, log));
+        assert!(!place.is_in_stream(&id.replacen('0', "1", 1), log) && Place::of_id("?").is_none());
+    }
+}

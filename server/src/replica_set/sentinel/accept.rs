@@ -1,0 +1,149 @@
+//! Accepts connections on `sentinel-port`, and limits their number. They need no password, so they do not
+//! count towards `maxclients`: strangers could otherwise keep the clients of the data out.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use holdfast_replication::Handle;
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, LocalSet, spawn_local};
+
+use super::connection;
+use super::topology::Topology;
+use crate::config::file_limit::{self, OWN_FILES};
+use crate::net::tls::Tls;
+use crate::net::worker;
+use crate::node::Node;
+use crate::platform::{self, Bound, TcpStream};
+
+/// What the system may buffer for a connection, in each direction.
+const SOCKET_BYTES_MAX: usize = 16 << 10;
+/// A change of the configuration shows in the answers after this time.
+const REFRESH_MS: u64 = 1000;
+
+/// What the listeners share.
+struct Port {
+    node: Arc<Node>,
+    cluster: Handle,
+    tls: Option<Tls>,
+    topology: watch::Receiver<Arc<Topology>>,
+    connections: RefCell<Connections>,
+}
+
+/// The open connections, by host and by the client's id.
+#[derive(Default)]
+struct Connections {
+    of_host: BTreeMap<IpAddr, BTreeMap<u64, AbortHandle>>,
+    count: u64,
+}
+
+impl Connections {
+    fn add(&mut self, host: IpAddr, id: u64, task: AbortHandle) {
+        self.of_host.entry(host).or_default().insert(id, task);
+        self.count += 1;
+    }
+
+    fn remove(&mut self, host: IpAddr, id: u64) -> Option<AbortHandle> {
+        let of_host = self.of_host.get_mut(&host)?;
+        let task = of_host.remove(&id)?;
+        if of_host.is_empty() {
+            self.of_host.remove(&host);
+        }
+        self.count -= 1;
+        Some(task)
+    }
+
+    /// Closes the oldest connection of the host that has most. So idle connections keep no question out, and
+    /// one host cannot push out the subscribers of another.
+    fn close_one(&mut self) {
+        let most = self.of_host.iter().max_by_key(|(_, connections)| connections.len());
+        let oldest = most.and_then(|(host, connections)| Some((*host, *connections.keys().next()?)));
+        if let Some(task) = oldest.and_then(|(host, id)| self.remove(host, id)) {
+            task.abort();
+        }
+    }
+}
+
+/// Serves these ports for as long as the node runs. With `tls` clients must speak TLS.
+pub async fn serve(node: Arc<Node>, listeners: Vec<Bound>, tls: Option<Tls>) {
+    let Some(cluster) = node.replica_set().cloned() else { return };
+    let newest = || Topology::of(&cluster.view(), &node.config.snapshot());
+    let mut views = cluster.view_changes();
+    let (sender, topology) = watch::channel(Arc::new(newest()));
+    let connections = RefCell::default();
+    let port = Rc::new(Port { node: node.clone(), cluster: cluster.clone(), tls, topology, connections });
+    let tasks = LocalSet::new();
+    for listener in listeners {
+        tasks.spawn_local(accept(port.clone(), listener));
+    }
+    // Most views differ only in the times of pings. Those wake no connection.
+    let follow = async {
+        while !matches!(platform::within_ms(REFRESH_MS, views.changed()).await, Some(Err(_))) {
+            let topology = newest();
+            if **sender.borrow() != topology {
+                sender.send_replace(Arc::new(topology));
+            }
+        }
+    };
+    tasks.run_until(follow).await;
+}
+
+async fn accept(port: Rc<Port>, listener: Bound) {
+    let listener = match platform::listen(listener) {
+        Ok(listener) => listener,
+        Err(error) => return tracing::error!(%error, "sentinel-port accepts no connections"),
+    };
+    loop {
+        match listener.accept().await {
+            Ok((stream, address)) => {
+                if let Err(error) = admit(&port, stream, address) {
+                    tracing::debug!(%error, %address, "a new connection to sentinel-port has failed");
+                }
+            }
+            Err(error) => {
+                // Probably there are no file descriptors left.
+                tracing::warn!(%error, "a connection to sentinel-port could not be accepted");
+                platform::sleep_ms(1000).await;
+            }
+        }
+        // A closed connection gives its descriptor back, and those with a request have their turn.
+        tokio::task::yield_now().await;
+    }
+}
+
+fn admit(port: &Rc<Port>, stream: TcpStream, address: SocketAddr) -> io::Result<()> {
+    let (node, config) = (&port.node, port.node.config.snapshot());
+    let refusal = match platform::leaves_room_for(&stream, OWN_FILES) {
+        true => worker::protected_mode_refusal(node, address),
+        false => Some(worker::TOO_MANY),
+    };
+    if let Some(text) = refusal {
+        node.stats.rejected_connections.add(1);
+        // A client must complete the TLS handshake before it could read the reason.
+        return if port.tls.is_some() { Ok(()) } else { platform::write_at_once(stream, text.as_bytes()) };
+    }
+    platform::configure(&stream, config.tcp_keepalive)?;
+    platform::limit_buffers(&stream, SOCKET_BYTES_MAX)?;
+    let info = Arc::new(node.clients.new_client(address, stream.local_addr()?, platform::wall_clock_ms()));
+    let stream = platform::adopt(platform::release(stream, port.tls.as_ref().map(Tls::current))?)?;
+    let mut connections = port.connections.borrow_mut();
+    if connections.count >= file_limit::sentinel_connections_max(&config) {
+        connections.close_one();
+    }
+    let (id, port) = (info.id, port.clone());
+    let task = spawn_local(async move {
+        let Port { node, cluster, topology, .. } = &*port;
+        if let Err(error) =
+            connection::serve(node.clone(), cluster.clone(), topology.clone(), stream, info).await
+        {
+            tracing::debug!(%error, %address, "a connection to sentinel-port has failed");
+        }
+        port.connections.borrow_mut().remove(address.ip(), id);
+    });
+    connections.add(address.ip(), id, task.abort_handle());
+    Ok(())
+}

@@ -1,0 +1,175 @@
+//! The replica set as Sentinel clients see it, and the events between two of its states.
+
+use holdfast_cluster::gossip::view::{DownReason, Health, NodeView, View};
+use holdfast_cluster::in_sync::WriteAck;
+use holdfast_cluster::registry::change::NodeAddress;
+use holdfast_ids::NodeId;
+
+use crate::cluster::route::route_of_set;
+use crate::config::{Config, EndpointType};
+
+/// How far this member can rely on what it knows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Standing {
+    /// It hears a majority, and has the registry of the voters.
+    Current,
+    /// The voters may know of a newer master. That lasts a moment.
+    Behind,
+    /// It hears no majority.
+    CutOff,
+}
+
+/// A member in one of its roles: master, replica or Sentinel.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Instance {
+    /// The member.
+    pub id: NodeId,
+    /// Its address or host name. It is empty while a first member has met no other one.
+    pub host: String,
+    /// The port for this role.
+    pub port: u16,
+    /// Clients should not use it (`s_down`).
+    pub is_down: bool,
+    /// It may become master.
+    pub may_lead: bool,
+}
+
+/// What this member tells Sentinel clients.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Topology {
+    /// The name of the replica set.
+    pub name: String,
+    /// How far this member can rely on the rest.
+    pub standing: Standing,
+    /// `None` until the replica set is formed. During an election it is the old master, which is down.
+    pub master: Option<Instance>,
+    /// The master's epoch.
+    pub epoch: u64,
+    /// The master's replicas. A witness is none.
+    pub replicas: Vec<Instance>,
+    /// The other members that have a `sentinel-port`.
+    pub sentinels: Vec<Instance>,
+    /// How many members vote.
+    pub voters: usize,
+    /// How many of them answer.
+    pub usable_voters: usize,
+    /// `cluster-node-timeout`.
+    pub down_after_ms: u64,
+}
+
+/// A message for subscribers: its channel and its text.
+pub type Event = (&'static str, String);
+
+/// A Sentinel client cannot use what stands for an unknown host in a redirection, so it gets the address.
+fn host_of(address: &NodeAddress, preferred: EndpointType) -> &str {
+    match preferred {
+        EndpointType::Hostname if !address.hostname.is_empty() => &address.hostname,
+        _ => &address.ip,
+    }
+}
+
+impl Topology {
+    /// What follows from this view.
+    pub fn of(view: &View, config: &Config) -> Self {
+        let is_silent = |node: &NodeView| node.liveness.health != Health::Fine;
+        let announced = |node: &NodeView| node.record.address.replica_set.clone().unwrap_or_default();
+        let instance = |node: &NodeView, port: u16, is_down: bool| Instance {
+            id: node.record.id,
+            host: host_of(&node.record.address, config.cluster_preferred_endpoint_type).to_owned(),
+            port,
+            is_down: is_down || is_silent(node),
+            may_lead: !node.record.no_failover,
+        };
+        let route = route_of_set(&view.routes);
+        // An outdated answer with the service port still leads to the master.
+        let master = route.and_then(|route| {
+            let node = view.node(route.master)?;
+            let port = Some(announced(node).service_port).filter(|port| *port != 0);
+            Some(instance(node, port.unwrap_or(node.record.address.port), route.electing))
+        });
+        let register = route.and_then(|route| view.registry.shards.get(&route.shard));
+        let follows = |node: &NodeView| match register.map(|register| register.write_ack) {
+            Some(WriteAck::InSync) => node.in_sync,
+            // The in-sync set is not kept up to date then.
+            _ => node.liveness.positions.is_some_and(|at| at.whole && at.stream_down_ms == 0),
+        };
+        let replicas = route.into_iter().flat_map(|route| view.replicas_of(route.master));
+        let sentinels = view.nodes.iter().filter(|node| !node.myself && announced(node).sentinel_port != 0);
+        let voters = || view.nodes.iter().filter(|node| node.votes);
+        Self {
+            name: config.replica_set.clone(),
+            standing: match view.routes.down {
+                Some(DownReason::NotJoined | DownReason::Minority | DownReason::Copy) => Standing::CutOff,
+                Some(DownReason::CatchingUp | DownReason::NoLease) => Standing::Behind,
+                Some(DownReason::SlotUnassigned | DownReason::SlotFailed) | None => Standing::Current,
+            },
+            master,
+            epoch: route.map_or(0, |route| route.epoch.0),
+            replicas: replicas
+                .filter(|node| !announced(node).is_witness)
+                .map(|node| instance(node, node.record.address.port, !follows(node)))
+                .collect(),
+            sentinels: sentinels.map(|node| instance(node, announced(node).sentinel_port, false)).collect(),
+            voters: voters().count(),
+            usable_voters: voters().filter(|node| !is_silent(node)).count(),
+            down_after_ms: config.cluster_node_timeout,
+        }
+    }
+
+    /// A majority of the voters.
+    pub fn quorum(&self) -> usize {
+        self.voters / 2 + 1
+    }
+
+    /// Whether a better answer is to be expected in a moment.
+    pub fn is_changing(&self) -> bool {
+        self.standing == Standing::Behind
+            || self.standing == Standing::Current && self.master.as_ref().is_some_and(|it| it.is_down)
+    }
+
+    /// What a subscriber that knows `before` has to be told.
+    pub fn events_since(&self, before: &Self) -> Vec<Event> {
+        let (name, mut events) = (&self.name, Vec::new());
+        let Some(master) = &self.master else { return events };
+        let address = |it: &Instance| format!("{} {}", it.host, it.port);
+        let health = |it: &Instance| if it.is_down { "+sdown" } else { "-sdown" };
+        let of_master = format!("{name} {}", address(master));
+        let old_master = before.master.as_ref().unwrap_or(master);
+        let has_switched = address(old_master) != address(master);
+        if has_switched {
+            events.push(("+switch-master", format!("{name} {} {}", address(old_master), address(master))));
+        }
+        if master.is_down != (old_master.is_down && !has_switched) {
+            events.push((health(master), format!("master {of_master}")));
+        }
+        let roles =
+            [("+slave", &self.replicas, &before.replicas), ("+sentinel", &self.sentinels, &before.sentinels)];
+        for (channel, instances, known) in roles {
+            let is_replica = channel == "+slave";
+            for it in instances {
+                let own_name = if is_replica { it.shown() } else { it.id.to_string() };
+                let text = format!("{} {own_name} {} @ {of_master}", &channel[1..], address(it));
+                let known = known.iter().find(|old| address(old) == address(it));
+                // The replicas of a new master are all new.
+                let known = known.filter(|_| !(is_replica && has_switched));
+                if known.is_none() {
+                    events.push((channel, text.clone()));
+                }
+                if it.is_down != known.is_some_and(|old| old.is_down) {
+                    events.push((health(it), text));
+                }
+            }
+        }
+        events
+    }
+}
+
+impl Instance {
+    /// `host:port`, which is a replica's name.
+    pub fn shown(&self) -> String {
+        match self.host.contains(':') {
+            true => format!("[{}]:{}", self.host, self.port),
+            false => format!("{}:{}", self.host, self.port),
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! One client of `service-port`, on the member that has its socket. Its session stays with one master after
+//! the other: with this node, or with another one, to which its bytes are forwarded.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+
+use bytes::{BufMut, Bytes};
+use holdfast_ids::Epoch;
+use holdfast_net::wire::body;
+use tokio::io::AsyncReadExt;
+
+use super::links::{Dialed, Links};
+use crate::client::clients::ClientInfo;
+use crate::client::forwarding::channel::{Channel, Last};
+use crate::client::forwarding::messages::{Carried, Kind, Opening, Start};
+use crate::client::stream::{FromClient, ToClient};
+use crate::net::connection;
+use crate::net::worker::{ConnectedClient, Worker};
+use crate::node::service_state::Way;
+use crate::platform::{self, ClientStream};
+use crate::request::reply_gate::Outlet;
+
+/// A client waits for a master for `cluster-node-timeout` and this much longer.
+pub(super) const ELECTION_MS_MAX: u64 = 5000;
+/// Most bytes that are read at a time, and all that is read from a client that waits for a master.
+const READ_BYTES: usize = 64 << 10;
+/// When its session has ended, a client must take some of its last replies within this time.
+const LAST_OUTPUT_PATIENCE_MS: u64 = 5000;
+/// How long input is still read after the last reply. A socket that is closed with unread input is reset, and
+/// replies that are on their way may be lost.
+const LINGER_MS: u64 = 500;
+
+/// Serves a client of `service-port` until its connection ends.
+pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, client: ConnectedClient) {
+    let Some((mut input, outlet, start)) = connection::accept(&worker, stream, &client).await else { return };
+    let (info, mut carried) = (&client.info, Carried { start, unread: Vec::new() });
+    // The time for a login is counted where the session runs.
+    info.is_logged_in.store(true, Ordering::Relaxed);
+    while let Some((epoch, link)) =
+        Box::pin(find_master(&worker, &links, &mut input, info, &mut carried)).await
+    {
+        info.is_forwarded.store(link.is_some(), Ordering::Relaxed);
+        let left = match link {
+            None => {
+                worker.node.clients.await_login(info.id);
+                connection::run_session(worker.clone(), input, outlet.clone(), carried).await
+            }
+            Some(link) => {
+                let open = links.open(link, info.clone());
+                let left = forward(&worker, &mut input, &outlet, &open.channel, epoch, carried).await;
+                left.map(|carried| (input, carried))
+            }
+        };
+        let Some(left) = left else { return };
+        (input, carried) = left;
+        info.stay.set(None);
+        info.is_logged_in.store(true, Ordering::Relaxed);
+    }
+    if let ToClient::Socket(socket) = &outlet.stream {
+        socket.shut_down();
+    }
+    let discard = async { while input.read(&mut [0; 512]).await.is_ok_and(|count| count > 0) {} };
+    Box::pin(platform::within_ms(LINGER_MS, discard)).await;
+}
+
+/// Waits for a master, and begins the session's stay with it. Returns its epoch, and the link to it unless it
+/// is this node. `None`: no master came in time, or the client has left. Its requests do not run then.
+async fn find_master(
+    worker: &Worker,
+    links: &Rc<Links>,
+    input: &mut FromClient,
+    info: &ClientInfo,
+    carried: &mut Carried,
+) -> Option<(Epoch, Option<Rc<Dialed>>)> {
+    let node = &worker.node;
+    let mut course = node.service.course.subscribe();
+    let mut patience =
+        pin!(platform::sleep_ms(node.config.snapshot().cluster_node_timeout + ELECTION_MS_MAX));
+    // A client may send its commands, close its side and then read the replies. But one that does so after it
+    // had to wait has given up.
+    let mut has_hung_up = false;
+    let mut has_waited = matches!(&carried.start, Start::Moved(session) if session.blocked.is_some());
+    loop {
+        let way = course.borrow_and_update().way;
+        has_waited |= way == Way::Waiting;
+        if matches!(way, Way::Closed(_)) || has_waited && (has_hung_up || info.has_left()) {
+            return None;
+        }
+        let reach = async {
+            match way {
+                Way::To(master, epoch) if master == node.store.node_id() => Some((epoch, None)),
+                Way::To(master, epoch) => Some((epoch, Some(links.to(master).await?))),
+                _ => std::future::pending().await,
+            }
+        };
+        let may_read = !has_hung_up && carried.unread.len() < READ_BYTES;
+        tokio::select! {
+            biased;
+            reached = reach => match reached {
+                Some((epoch, link)) => {
+                    // `timeout` must not hit a subscriber or a blocked client before it is one again.
+                    info.note_activity();
+                    // A later change of the way finds the stay, and recalls it.
+                    info.stay.set(Some(epoch));
+                    if course.borrow().way == way {
+                        return Some((epoch, link));
+                    }
+                    info.stay.set(None);
+                    has_waited = true;
+                }
+                None => has_waited = true,
+            },
+            _ = course.changed() => has_waited |= course.borrow().way != way,
+            () = &mut patience => return None,
+            () = info.wake.received() => {
+                if info.killed.load(Ordering::Acquire) {
+                    return None;
+                }
+            }
+            read = input.read_buf(&mut carried.unread), if may_read => has_hung_up = read.unwrap_or(0) == 0,
+        }
+    }
+}
+
+/// Forwards the client's bytes and the master's. Returns the session if it was recalled and has come back.
+async fn forward(
+    worker: &Worker,
+    input: &mut FromClient,
+    outlet: &Outlet,
+    channel: &Channel,
+    epoch: Epoch,
+    Carried { start, unread }: Carried,
+) -> Option<Carried> {
+    let ClientInfo { id, address, local_address, connected_at_ms, .. } = *outlet.info;
+    let opening =
+        body::encode(&Opening { id, address, local_address, connected_at_ms, epoch: epoch.0, start });
+    if !opening.is_ok_and(|bytes| channel.send_session(Kind::Open, &bytes)) {
+        return None;
+    }
+    let (unsent, ahead) = (unread.into(), Vec::new());
+    let mut requests = Requests {
+        worker,
+        input,
+        channel,
+        unsent,
+        ahead,
+        is_over: false,
+        has_told_of_stop: false,
+        sent_last: None,
+    };
+    let killed_or_sent = poll_fn(|context| requests.poll_send(context));
+    let returned = tokio::select! {
+        biased;
+        returned = send_replies(outlet, channel) => returned?,
+        () = killed_or_sent => return None,
+    };
+    let mut carried: Carried = body::decode(&returned)
+        .inspect_err(|error| tracing::warn!(%error, "a session that a master has returned cannot be read"))
+        .ok()?;
+    carried.unread.extend_from_slice(&requests.unsent);
+    carried.unread.append(&mut requests.ahead);
+    outlet.info.query_buffer_bytes.store(0, Ordering::Relaxed);
+    Some(carried)
+}
+
+/// The direction from the client to the master.
+struct Requests<'a> {
+    worker: &'a Worker,
+    input: &'a mut FromClient,
+    channel: &'a Channel,
+    /// Input that was read before this stay.
+    unsent: Bytes,
+    /// Input that was read after the recall, for the next stay.
+    ahead: Vec<u8>,
+    /// The end of the input was read after the recall. The next stay reads it again.
+    is_over: bool,
+    /// [`Kind::Stopping`] is sent.
+    has_told_of_stop: bool,
+    /// [`Kind::End`] or [`Kind::Recall`], once that is sent.
+    sent_last: Option<Kind>,
+}
+
+impl Requests<'_> {
+    /// Sends what the client has sent, as far as the master has room. Ready when the client was killed.
+    fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let (channel, client) = (self.channel, &self.channel.client);
+        while client.wake.poll_received(context).is_ready() {}
+        if client.killed.load(Ordering::Acquire) {
+            return Poll::Ready(());
+        }
+        if client.gets_no_jobs.load(Ordering::Acquire) && !std::mem::replace(&mut self.has_told_of_stop, true)
+        {
+            channel.send(Kind::Stopping, &[]);
+        }
+        if client.stay.is_recalled() && self.sent_last != Some(Kind::Recall) {
+            self.send_last(Kind::Recall);
+        }
+        while self.sent_last.is_none() {
+            let room = std::task::ready!(channel.poll_credit(context));
+            if !self.unsent.is_empty() {
+                let sent = channel.try_write(&self.unsent).unwrap_or(0);
+                self.unsent = self.unsent.slice(sent..);
+                continue;
+            }
+            let mut shared = self.worker.input.borrow_mut();
+            shared.reserve(READ_BYTES);
+            let mut limited = (&mut *shared).limit(room);
+            let read = std::task::ready!(pin!(self.input.read_buf(&mut limited)).poll(context));
+            // What a client has sent before its connection broke still runs, as on its own master.
+            if read.and_then(|_| channel.try_write(&shared)).is_err() {
+                self.send_last(Kind::End);
+            }
+            shared.clear();
+            client.note_activity();
+        }
+        self.poll_read_ahead(context)
+    }
+
+    /// A recalled session leaves when its client has taken the replies, and many clients take none before
+    /// they have sent their whole pipeline. Never ready.
+    fn poll_read_ahead(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        while self.channel.may_read_ahead.get() && !self.is_over {
+            let bytes = self.unsent.len() + self.ahead.len();
+            self.channel.client.query_buffer_bytes.store(bytes, Ordering::Relaxed);
+            if bytes >= self.worker.node.config.snapshot().client_query_buffer_limit {
+                break;
+            }
+            let mut shared = self.worker.input.borrow_mut();
+            shared.reserve(READ_BYTES);
+            let read = std::task::ready!(pin!(self.input.read_buf(&mut *shared)).poll(context));
+            self.is_over = read.unwrap_or(0) == 0;
+            self.ahead.extend_from_slice(&shared);
+            shared.clear();
+        }
+        Poll::Pending
+    }
+
+    fn send_last(&mut self, kind: Kind) {
+        self.channel.send(kind, &[]);
+        self.sent_last = Some(kind);
+    }
+}
+
+/// Gives the client what the master sends. Returns the body of [`Kind::Return`], or `None` at any other end.
+async fn send_replies(outlet: &Outlet, channel: &Channel) -> Option<Bytes> {
+    loop {
+        match poll_fn(|context| channel.poll_received(context)).await {
+            Some(Last::Return(session)) => return Some(session),
+            Some(_) => return None,
+            None => {}
+        }
+        match channel.take(|bytes| outlet.stream.try_write(bytes)) {
+            Ok(1..) => outlet.info.note_activity(),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                let writable =
+                    Box::pin(platform::within_ms(LAST_OUTPUT_PATIENCE_MS, outlet.stream.writable()));
+                match writable.await {
+                    Some(writable) => writable.ok()?,
+                    None if channel.last().is_some() => return None,
+                    None => {}
+                }
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Ok(0) | Err(_) => return None,
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! The master's side of a link: runs the sessions of the clients that another member forwards.
+
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+
+use holdfast_ids::Epoch;
+use holdfast_lua::scripts::Sha;
+use holdfast_net::links::connect::{BusConnection, adopt};
+use holdfast_net::wire::body;
+
+use super::link::Link;
+use crate::client::forwarding::channel::{Channel, Last};
+use crate::client::forwarding::messages::{Carried, Kind, Message, Opening, Start};
+use crate::client::stream::{FromClient, ToClient};
+use crate::net::connection;
+use crate::net::worker::{ConnectedClient, Worker};
+use crate::request::reply_gate::Outlet;
+
+/// Serves a link that another member has opened, until it ends.
+pub async fn host(worker: Rc<Worker>, connection: BusConnection) {
+    let (node, member) = (&worker.node, connection.peer);
+    // Forwarded clients have the rights of their users, but bring their own address and login.
+    if node.replica_set().is_none_or(|set| set.view().node(member).is_none()) {
+        return tracing::debug!(%member, "a node that is no member of a replica set with this one forwards clients");
+    }
+    let connection = match adopt(connection) {
+        Ok(connection) => connection,
+        Err(error) => {
+            return tracing::warn!(%error, %member, "a link that forwards clients could not be registered");
+        }
+    };
+    let link = Rc::new(Link::default());
+    let why = link.run(node, connection, |message, _| on_message(&worker, &link, message)).await;
+    let channels = link.channels.take();
+    channels.values().for_each(|channel| channel.client.kill());
+    if !channels.is_empty() {
+        tracing::info!(%member, why, clients = channels.len(), "the clients that a member has forwarded are gone");
+    }
+}
+
+fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Result<(), String> {
+    let (node, unreadable) = (&worker.node, |error: body::BodyError| error.to_string());
+    match (message.kind, link.channel_of(message)) {
+        (Kind::Open, None) => {
+            open(worker, link, message.channel, body::decode(message.body).map_err(unreadable)?)
+        }
+        (Kind::End, Some(channel)) => {
+            channel.client.has_hung_up.store(true, Ordering::Release);
+            channel.on_last(Last::End);
+        }
+        (Kind::Recall, Some(channel)) => {
+            if channel.client.is_logged_in.load(Ordering::Relaxed) {
+                channel.send(Kind::ReadAhead, &[]);
+            }
+            channel.on_last(Last::Recall);
+            channel.client.recall(|_| true);
+        }
+        (Kind::Close, Some(channel)) => {
+            channel.on_last(Last::Close);
+            channel.client.kill();
+        }
+        (Kind::Stopping, Some(channel)) => channel.client.withhold_jobs(),
+        (Kind::End | Kind::Recall | Kind::Close | Kind::Stopping, None) => {}
+        (Kind::LoadedScript, _) => node.scripts.keep_loaded(Sha::of(message.body), message.body),
+        (Kind::EvaluatedScript, _) => node.scripts.keep_evaluated(Sha::of(message.body), message.body),
+        (Kind::Handover, _) => {
+            node.service.arrivals.announce(Some(body::decode(message.body).map_err(unreadable)?))
+        }
+        (kind, _) => return Err(format!("it has sent an unexpected message ({kind:?})")),
+    }
+    Ok(())
+}
+
+fn open(worker: &Rc<Worker>, link: &Rc<Link>, number: u64, opening: Opening) {
+    let Opening { id, address, local_address, connected_at_ms, epoch, start } = opening;
+    let node = &worker.node;
+    if let Start::New(_) = start
+        && let Err(line) = ConnectedClient::admit(node, address, true)
+    {
+        link.outbox.put(Message { kind: Kind::Data, channel: number, body: line.as_bytes() });
+        return link.outbox.put(Message { kind: Kind::Close, channel: number, body: &[] });
+    }
+    let info = node.clients.connect_to_service(Some(id), address, local_address, connected_at_ms);
+    info.stay.set(Some(Epoch(epoch)));
+    let channel = Channel::new(number, link.outbox.clone(), info.clone());
+    link.channels.borrow_mut().insert(number, channel.clone());
+    let (worker, link, client) = (worker.clone(), link.clone(), ConnectedClient::new(node, info.clone()));
+    tokio::task::spawn_local(async move {
+        let input = FromClient::Forwarded(channel.clone());
+        let outlet = Outlet::new(ToClient::Forwarded(channel.clone()), info);
+        let left =
+            connection::run_session(worker, input, outlet, Carried { start, unread: Vec::new() }).await;
+        // Its id is free again before it can come back.
+        drop(client);
+        link.channels.borrow_mut().remove(&number);
+        // Unless the other member has recalled it, input may still be on its way.
+        let returned = left.filter(|_| channel.last() == Some(Last::Recall));
+        let returned = returned.and_then(|(_, carried)| body::encode(&carried).ok());
+        if !returned.is_some_and(|bytes| channel.send_session(Kind::Return, &bytes)) {
+            channel.send(Kind::Close, &[]);
+        }
+    });
+}

@@ -1,0 +1,151 @@
+//! Reads and writes a link that forwards clients. Both members do that in the same way.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use holdfast_ids::NodeId;
+use holdfast_net::links::connect::{BusConnection, BusReader, BusWriter};
+
+use crate::client::forwarding::channel::{Channel, Last, Outbox};
+use crate::client::forwarding::messages::{Kind, Message};
+use crate::node::Node;
+use crate::platform;
+use crate::platform::sabotage::{self, Switch};
+
+/// Time between two messages of [`Kind::Alive`].
+const ALIVE_PERIOD_MS: u64 = 500;
+/// A link with clients ends when nothing has come for `cluster-node-timeout` and this much longer. A script
+/// may keep the other side's worker busy for that time.
+const BUSY_MS_MAX: u64 = 5000;
+
+/// The channels of a link, and what they have to send.
+#[derive(Default)]
+pub(super) struct Link {
+    pub outbox: Rc<Outbox>,
+    pub channels: RefCell<BTreeMap<u64, Rc<Channel>>>,
+}
+
+/// For how long a link has had clients since its last byte came.
+#[derive(Default)]
+struct Silence {
+    received_bytes: u64,
+    lasted_ms: u64,
+}
+
+impl Link {
+    /// Runs until the link breaks, or it or its member falls silent, and returns why. `on_message` gets
+    /// every message but `Data`, `Credit` and `Alive`, with its frame. All channels have ended afterwards.
+    pub async fn run(
+        &self,
+        node: &Node,
+        BusConnection { peer, reader, writer, .. }: BusConnection,
+        on_message: impl FnMut(Message<'_>, &Bytes) -> Result<(), String>,
+    ) -> String {
+        let why = tokio::select! {
+            biased;
+            why = self.write(writer) => why,
+            why = self.read(node, reader, on_message) => why,
+            () = falls_silent(node, peer) => "it does not answer".to_owned(),
+        };
+        self.channels.borrow().values().for_each(|channel| channel.on_last(Last::Close));
+        why
+    }
+
+    /// The channel that a message is for; `None`: it has ended on this side.
+    pub fn channel_of(&self, message: Message<'_>) -> Option<Rc<Channel>> {
+        self.channels.borrow().get(&message.channel).cloned()
+    }
+
+    async fn write(&self, mut writer: BusWriter) -> String {
+        let mut sent = Vec::new();
+        loop {
+            self.outbox.filled().await;
+            // One write takes what all ready clients have to say.
+            platform::after_ready_tasks().await;
+            while let Some(frame) = self.outbox.take(std::mem::take(&mut sent)) {
+                if let Err(error) = writer.send(&frame).await {
+                    return error.to_string();
+                }
+                sent = frame;
+            }
+        }
+    }
+
+    /// To be called once a period. `false`: the link carries nothing any more, although its member may still
+    /// answer on others. That happens when a firewall forgets a connection, and TCP takes minutes to notice.
+    fn keep_alive(&self, node: &Node, silence: &mut Silence, received_bytes: u64) -> bool {
+        if received_bytes > silence.received_bytes {
+            *silence = Silence { received_bytes, lasted_ms: 0 };
+        }
+        if self.channels.borrow().is_empty() {
+            return true;
+        }
+        self.outbox.put(Message { kind: Kind::Alive, channel: 0, body: &[] });
+        // Periods are counted, so that a time in which this worker was busy itself counts only once.
+        silence.lasted_ms += ALIVE_PERIOD_MS;
+        silence.lasted_ms <= node.config.snapshot().cluster_node_timeout + BUSY_MS_MAX
+            || sabotage::is_on(Switch::SilentLinkKept)
+    }
+
+    async fn read(
+        &self,
+        node: &Node,
+        mut reader: BusReader,
+        mut on_message: impl FnMut(Message<'_>, &Bytes) -> Result<(), String>,
+    ) -> String {
+        let mut period = pin!(platform::sleep_ms(ALIVE_PERIOD_MS));
+        let mut silence = Silence::default();
+        loop {
+            let next = tokio::select! {
+                biased;
+                () = &mut period => {
+                    period.set(platform::sleep_ms(ALIVE_PERIOD_MS));
+                    if self.keep_alive(node, &mut silence, reader.received_bytes()) {
+                        continue;
+                    }
+                    return format!("nothing has come on the link for {} ms", silence.lasted_ms);
+                }
+                next = reader.next() => next,
+            };
+            let frame = match next {
+                Ok(Some(frame)) => frame,
+                Ok(None) => return "it has closed the link".to_owned(),
+                Err(error) => return error.to_string(),
+            };
+            let mut rest = &frame[..];
+            while !rest.is_empty() {
+                let Some(message) = Message::read(&mut rest) else {
+                    return "it has sent a message that cannot be read".to_owned();
+                };
+                let handled = match message.kind {
+                    Kind::Data if self.channel_of(message).is_none_or(|it| it.on_data(message.body)) => {
+                        Ok(())
+                    }
+                    Kind::Data => Err("it has sent more than it may".to_owned()),
+                    Kind::Alive => Ok(()),
+                    Kind::Credit => {
+                        self.channel_of(message).iter().for_each(|channel| channel.on_credit());
+                        Ok(())
+                    }
+                    _ => on_message(message, &frame),
+                };
+                if let Err(why) = handled {
+                    return why;
+                }
+            }
+        }
+    }
+}
+
+/// Returns when the member stops answering. One that has just come back may still count as silent, although
+/// its link works.
+async fn falls_silent(node: &Node, member: NodeId) {
+    let mut course = node.service.course.subscribe();
+    for is_silent in [false, true] {
+        // The node has the sender.
+        course.wait_for(|course| course.silent.contains(&member) == is_silent).await.ok();
+    }
+}

@@ -1,0 +1,135 @@
+//! A worker's links to other members, on which it forwards its clients. A link is dialed when a client needs
+//! it or a handover to its member begins, and stays while it works.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use holdfast_ids::NodeId;
+use holdfast_net::wire::frame::FrameKind;
+use tokio::sync::watch;
+
+use super::link::Link;
+use crate::client::clients::ClientInfo;
+use crate::client::forwarding::channel::{Channel, Last};
+use crate::client::forwarding::messages::Kind;
+use crate::net::worker::Worker;
+use crate::node::Node;
+use crate::platform;
+
+/// Pause after a dial that has failed.
+const DIAL_AGAIN_MS: u64 = 50;
+
+/// The links of one worker.
+pub struct Links {
+    node: Arc<Node>,
+    by_member: RefCell<BTreeMap<NodeId, Rc<Dialed>>>,
+    channels_opened: Cell<u64>,
+}
+
+/// A link that this worker has dialed.
+pub(super) struct Dialed {
+    link: Link,
+    /// `None` while it is being dialed.
+    is_up: watch::Sender<Option<bool>>,
+}
+
+/// A channel, for as long as its client uses it.
+pub(super) struct OpenChannel {
+    pub channel: Rc<Channel>,
+    dialed: Rc<Dialed>,
+}
+
+impl Drop for OpenChannel {
+    fn drop(&mut self) {
+        self.dialed.link.channels.borrow_mut().remove(&self.channel.number());
+        if self.channel.last().is_none() {
+            self.channel.send(Kind::Close, &[]);
+        }
+    }
+}
+
+impl Links {
+    /// Call it on the worker's thread.
+    pub fn start(worker: &Worker) -> Rc<Self> {
+        let node = worker.node.clone();
+        let links = Rc::new(Self { node, by_member: RefCell::default(), channels_opened: Cell::new(0) });
+        if worker.node.config.snapshot().service_port != 0 {
+            tokio::task::spawn_local(links.clone().dial_successors());
+        }
+        links
+    }
+
+    /// A handshake takes several round trips. They are over before the successor leads.
+    async fn dial_successors(self: Rc<Self>) {
+        let mut course = self.node.service.course.subscribe();
+        while course.changed().await.is_ok() {
+            let successor = course.borrow_and_update().successor;
+            successor.filter(|it| *it != self.node.store.node_id()).map(|member| self.dialed(member));
+        }
+    }
+
+    /// The link to this member, once it is up; `None`: it could not be dialed.
+    pub(super) async fn to(self: &Rc<Self>, member: NodeId) -> Option<Rc<Dialed>> {
+        let dialed = self.dialed(member);
+        let is_up = *dialed.is_up.subscribe().wait_for(Option::is_some).await.ok()?;
+        is_up?.then_some(dialed)
+    }
+
+    /// A new channel on a link that is up.
+    pub(super) fn open(&self, dialed: Rc<Dialed>, client: Arc<ClientInfo>) -> OpenChannel {
+        self.channels_opened.set(self.channels_opened.get() + 1);
+        let channel = Channel::new(self.channels_opened.get(), dialed.link.outbox.clone(), client);
+        dialed.link.channels.borrow_mut().insert(channel.number(), channel.clone());
+        OpenChannel { channel, dialed }
+    }
+
+    fn dialed(self: &Rc<Self>, member: NodeId) -> Rc<Dialed> {
+        let dial = || {
+            let dialed = Rc::new(Dialed { link: Link::default(), is_up: watch::Sender::new(None) });
+            let (links, run) = (self.clone(), dialed.clone());
+            tokio::task::spawn_local(async move {
+                links.run(member, &run).await;
+                links.by_member.borrow_mut().remove(&member);
+                run.is_up.send_replace(Some(false));
+            });
+            dialed
+        };
+        self.by_member.borrow_mut().entry(member).or_insert_with(dial).clone()
+    }
+
+    async fn run(&self, member: NodeId, Dialed { link, is_up }: &Dialed) {
+        let Some(set) = self.node.replica_set() else { return };
+        let connection = match set.dial_server(member, FrameKind::Clients).await {
+            Ok(connection) => connection,
+            Err(why) => {
+                tracing::debug!(%member, why, "clients cannot be forwarded");
+                return platform::sleep_ms(DIAL_AGAIN_MS).await;
+            }
+        };
+        is_up.send_replace(Some(true));
+        let began_ms = platform::monotonic_ms();
+        let ended = link.run(&self.node, connection, |message, frame| {
+            let last = match message.kind {
+                Kind::Return => Last::Return(frame.slice_ref(message.body)),
+                Kind::Close => Last::Close,
+                Kind::ReadAhead => {
+                    if let Some(channel) = link.channel_of(message) {
+                        channel.may_read_ahead.set(true);
+                        channel.client.wake.send();
+                    }
+                    return Ok(());
+                }
+                kind => return Err(format!("it has sent an unexpected message ({kind:?})")),
+            };
+            link.channel_of(message).into_iter().for_each(|channel| channel.on_last(last.clone()));
+            Ok(())
+        });
+        let (why, clients) = (ended.await, link.channels.borrow().len());
+        if clients > 0 {
+            let lasted_ms = platform::monotonic_ms() - began_ms;
+            tracing::warn!(%member, why, clients, lasted_ms, "the link to the master has ended: its clients are disconnected");
+        }
+    }
+}

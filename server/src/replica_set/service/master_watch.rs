@@ -1,0 +1,252 @@
+//! Follows the registry: where `service-port` leads, and which sessions have to move or end.
+//!
+//! | what this member sees | new connections | sessions |
+//! |---|---|---|
+//! | another epoch, after a handover | go to the new master | move |
+//! | an election, or a master that does not answer | wait | are closed |
+//! | no majority, or for long no master | are refused | are closed |
+//! | it stops | are refused | are closed between two commands |
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use holdfast_cluster::gossip::view::{DownReason, Health, ShardRoute, View};
+use holdfast_ids::{Epoch, NodeId};
+use tokio::task::JoinSet;
+
+use super::client::ELECTION_MS_MAX;
+use super::succession::{self, ARRIVAL_MS_MAX};
+use crate::client::clients::ClientInfo;
+use crate::cluster::route;
+use crate::node::Node;
+use crate::node::service_state::{Course, Way};
+use crate::platform;
+use crate::platform::sabotage::{self, Switch};
+
+/// If only this member misses the master, it closes the port after this time. A master that all miss counts
+/// as failed sooner.
+const SUSPECTED_MS_MAX: u64 = 2000;
+/// A recalled session that has not left after this time is closed: its client takes no replies.
+const MOVE_MS_MAX: u64 = 10_000;
+/// A member that stops waits this long for its clients to get their last replies.
+const STOP_MS_MAX: u64 = 5000;
+/// A member that stops closes a connection when nothing has gone over it for this time. Between the commands
+/// of one task a close ends some applications, such as RQ's workers; when idle or blocked they connect again.
+const QUIET_MS: u64 = 200;
+/// That time is halved this often. So a busy client is closed in one of its longest pauses.
+const QUIET_HALVING_MS: u64 = 400;
+/// It waits this long for sessions that are moving, and as long again for connections to be quiet.
+const QUIET_PATIENCE_MS: u64 = 2000;
+/// Pause between two looks at a time limit.
+const CHECK_PERIOD_MS: u64 = 100;
+
+/// Runs as long as the node does. Does nothing outside a replica set.
+pub async fn watch_master(node: Arc<Node>) {
+    let Some(set) = node.replica_set() else { return };
+    let mut views = set.view_changes();
+    let mut watch = Watch {
+        node: node.clone(),
+        lacking_since_ms: None,
+        briefing: JoinSet::new(),
+        opening: JoinSet::new(),
+    };
+    loop {
+        watch.follow(&set.view());
+        let is_waiting = node.service.course.borrow().way == Way::Waiting;
+        tokio::select! {
+            biased;
+            changed = views.changed() => if changed.is_err() { return },
+            () = platform::sleep_ms(CHECK_PERIOD_MS), if is_waiting => {}
+        }
+    }
+}
+
+struct Watch {
+    node: Arc<Node>,
+    /// Since when there is no master for this member; monotonic clock.
+    lacking_since_ms: Option<u64>,
+    /// Tells the successor of the last handover what to wait for.
+    briefing: JoinSet<()>,
+    /// Waits for the sessions of the last master.
+    opening: JoinSet<()>,
+}
+
+impl Watch {
+    fn follow(&mut self, view: &View) {
+        let (node, me) = (self.node.clone(), view.routes.me);
+        let shard = route::route_of_set(&view.routes);
+        let silent = view.nodes.iter().filter(|member| member.liveness.health != Health::Fine);
+        let silent: Vec<NodeId> = silent.map(|member| member.record.id).collect();
+        let way = self.way(view.routes.down, shard, &silent);
+        let mut course = Course { way, successor: shard.and_then(|shard| shard.successor), silent };
+        let mut before = None;
+        node.service.course.send_if_modified(|known| {
+            if known.way == Way::STOPPING {
+                course.way = Way::STOPPING;
+            }
+            before = (*known != course).then(|| std::mem::replace(known, course.clone()));
+            before.is_some()
+        });
+        let (Some(before), Some(shard)) = (before, shard) else { return };
+        match (course.successor, before.successor) {
+            (Some(successor), earlier) if earlier != Some(successor) && shard.master == me => {
+                self.briefing = JoinSet::new();
+                platform::spawn_in(
+                    &mut self.briefing,
+                    succession::brief(node.clone(), successor, shard.epoch),
+                );
+            }
+            // It was given up.
+            (None, Some(_)) if course.way == before.way && course.way != Way::STOPPING => {
+                self.briefing = JoinSet::new();
+                node.service.arrivals.announce(None);
+            }
+            _ => {}
+        }
+        if course.way != before.way {
+            self.opening = JoinSet::new();
+            change_way(&node, before.way, course.way, shard, &mut self.opening);
+        }
+    }
+
+    fn way(&mut self, down: Option<DownReason>, shard: Option<&ShardRoute>, silent: &[NodeId]) -> Way {
+        use DownReason::{CatchingUp, Copy, Minority, NoLease, NotJoined, SlotFailed, SlotUnassigned};
+        let since_ms = self.lacking_since_ms.take();
+        let shard = match (down, shard) {
+            (Some(Minority), _) => return Way::Closed("most members do not answer"),
+            (Some(Copy), _) => return Way::Closed("a copy of a member that runs"),
+            (Some(NotJoined | CatchingUp), _) => return Way::Closed("catching up with the other members"),
+            (Some(SlotUnassigned), _) | (_, None) => return Way::Closed("the replica set is not formed"),
+            (Some(NoLease | SlotFailed) | None, Some(shard)) => shard,
+        };
+        if !shard.electing && !silent.contains(&shard.master) {
+            return Way::To(shard.master, shard.epoch);
+        }
+        let now_ms = platform::monotonic_ms();
+        let waited_ms = now_ms - *self.lacking_since_ms.insert(since_ms.unwrap_or(now_ms));
+        match shard.electing || shard.failed {
+            true if waited_ms > self.node.config.snapshot().cluster_node_timeout + ELECTION_MS_MAX => {
+                Way::Closed("the replica set has no master")
+            }
+            false if waited_ms > SUSPECTED_MS_MAX => Way::Closed("the master does not answer this member"),
+            _ => Way::Waiting,
+        }
+    }
+}
+
+fn change_way(node: &Arc<Node>, before: Way, way: Way, shard: &ShardRoute, opening: &mut JoinSet<()>) {
+    let (arrivals, epoch) = (&node.service.arrivals, shard.epoch);
+    match (before, way) {
+        (Way::Closed(_), Way::Closed(_)) => return,
+        // Sessions of a newer epoch stay: another member may know of it already.
+        (_, Way::Closed(why)) => {
+            tracing::warn!(why, "service-port is closed");
+            return disconnect(node, |of| of <= epoch);
+        }
+        (_, Way::Waiting) if shard.electing => return disconnect(node, |of| of <= epoch),
+        // A successor that has just started again may still count as silent. Sessions wait for it.
+        (_, Way::Waiting) => disconnect(node, |of| of == epoch),
+        _ if shard.master != node.store.node_id() => arrivals.follow(epoch),
+        (Way::To(predecessor, _), _)
+            if predecessor != shard.master && !sabotage::is_on(Switch::ArrivalsNotAwaited) =>
+        {
+            platform::spawn_in(opening, open_after_arrivals(node.clone(), epoch));
+        }
+        _ => arrivals.open(epoch),
+    }
+    if matches!(before, Way::To(_, earlier) if earlier < epoch) {
+        recall_own(node, |of| of < epoch);
+        let node = node.clone();
+        platform::spawn(async move {
+            platform::sleep_ms(MOVE_MS_MAX).await;
+            disconnect(&node, |of| of < epoch);
+        });
+    }
+}
+
+/// Disconnects the clients whose sessions are with the master of such an epoch.
+fn disconnect(node: &Node, is_over: impl Fn(Epoch) -> bool) {
+    let clients = node.clients.all();
+    clients
+        .iter()
+        .filter(|client| client.stay.epoch().is_some_and(&is_over))
+        .for_each(|client| client.kill());
+}
+
+/// Recalls the sessions of the clients whose sockets this member has.
+fn recall_own(node: &Node, is_over: impl Fn(Epoch) -> bool) {
+    let clients = node.clients.all();
+    clients.iter().filter(|client| client.socket.get().is_some()).for_each(|client| client.recall(&is_over));
+}
+
+async fn open_after_arrivals(node: Arc<Node>, epoch: Epoch) {
+    let arrivals = &node.service.arrivals;
+    let complete = async {
+        loop {
+            let changed = arrivals.changed();
+            if arrivals.are_complete() {
+                break;
+            }
+            changed.await;
+        }
+        // Otherwise the first writes would get NOREPLICAS.
+        while node.good_replicas(&node.config.snapshot()).is_some_and(|(good, wanted)| good < wanted) {
+            platform::sleep_ms(1).await;
+        }
+    };
+    if platform::within_ms(ARRIVAL_MS_MAX, complete).await.is_none() {
+        tracing::info!(
+            waited_ms = ARRIVAL_MS_MAX,
+            "this master begins although subscribers, scripts or replicas have not all arrived"
+        );
+    }
+    arrivals.open(epoch);
+}
+
+/// For a member that stops: closes `service-port`, and its clients between two commands. So each request has
+/// its reply or has not run.
+pub async fn close_clients(node: &Node) {
+    if node.replica_set().is_none() {
+        return;
+    }
+    let of_service_port = || node.clients.all().into_iter().filter(|client| client.is_of_service_port);
+    let is_moving = |client: Arc<ClientInfo>| client.stay.epoch().is_none() || client.stay.is_recalled();
+    let all_moved = async {
+        while of_service_port().any(is_moving) {
+            platform::sleep_ms(CHECK_PERIOD_MS / 10).await;
+        }
+    };
+    platform::within_ms(QUIET_PATIENCE_MS, all_moved).await;
+    node.service.course.send_modify(|course| course.way = Way::STOPPING);
+    // After a handover the other members recall theirs.
+    let is_to_close = |client: &Arc<ClientInfo>| client.socket.get().is_some() || !node.is_replica();
+    // When one connection of Celery's worker is closed, it drops the others, and with them a job that BRPOP
+    // has just brought. So workers get no more jobs, and time to confirm the last ones, before any close.
+    if of_service_port().filter(is_to_close).inspect(|client| client.withhold_jobs()).count() > 0 {
+        platform::sleep_ms(QUIET_MS).await;
+    }
+    let began_ms = platform::monotonic_ms();
+    let all_closed = async {
+        while of_service_port().next().is_some() {
+            let (now_ms, waited_ms) = (platform::wall_clock_ms(), platform::monotonic_ms() - began_ms);
+            let quiet_ms = match waited_ms {
+                0..QUIET_PATIENCE_MS => QUIET_MS >> (waited_ms / QUIET_HALVING_MS),
+                _ => 0,
+            };
+            for client in of_service_port() {
+                let is_quiet = now_ms.abs_diff(client.last_command_at_ms.load(Ordering::Relaxed)) >= quiet_ms;
+                if is_quiet && is_to_close(&client) {
+                    client.recall(|_| true);
+                }
+            }
+            platform::sleep_ms(CHECK_PERIOD_MS / 10).await;
+        }
+    };
+    if platform::within_ms(QUIET_PATIENCE_MS + STOP_MS_MAX, all_closed).await.is_none() {
+        let clients = of_service_port().inspect(|client| client.kill()).count();
+        tracing::warn!(
+            clients,
+            "clients of service-port are disconnected before they have taken their replies"
+        );
+    }
+}

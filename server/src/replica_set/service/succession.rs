@@ -1,0 +1,111 @@
+//! Tells the successor in a handover what it needs before it runs a command: the scripts, because a client
+//! that has kept its connection expects no NOSCRIPT, and how many subscribers are going to arrive.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use holdfast_ids::{Epoch, NodeId};
+use holdfast_lua::scripts::Sha;
+use holdfast_net::links::connect::BusWriter;
+use holdfast_net::wire::body;
+use holdfast_net::wire::frame::FrameKind;
+
+use crate::client::clients::ClientInfo;
+use crate::client::forwarding::messages::{Handover, Kind, Message};
+use crate::node::Node;
+use crate::platform;
+
+/// Pause between two looks at whether this master still runs commands.
+const CHECK_PERIOD_MS: u64 = 1;
+/// Pause between two looks for subscribers that have disconnected.
+const RECOUNT_PERIOD_MS: u64 = 10;
+/// A new master waits this long for its predecessor's scripts and subscribers, and for
+/// `min-replicas-to-write`.
+pub(super) const ARRIVAL_MS_MAX: u64 = 1000;
+
+/// Does that for the handover that ends `epoch`. If it fails, the successor begins after a time, without.
+pub(super) async fn brief(node: Arc<Node>, successor: NodeId, epoch: Epoch) {
+    if let Err(why) = try_to_brief(&node, successor, epoch).await {
+        tracing::warn!(%successor, why, "the successor has not got the scripts: clients may get NOSCRIPT");
+    }
+}
+
+async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<(), String> {
+    let Some(set) = node.replica_set() else { return Ok(()) };
+    let mut sent = BTreeSet::new();
+    // Most scripts are sent while clients are still served.
+    let connect = async {
+        let mut connection = set.dial_server(successor, FrameKind::Clients).await?;
+        send_scripts(node, &mut connection.writer, &mut sent).await.map(|()| connection)
+    };
+    // Counted at once, because subscribers leave as soon as the successor leads.
+    let count = async {
+        while node.store.slots().are_open_to_commands() {
+            platform::sleep_ms(CHECK_PERIOD_MS).await;
+        }
+        let will_move = |client: &Arc<ClientInfo>| {
+            let is_here = client.stay.epoch() == Some(epoch) && !client.is_forwarded.load(Ordering::Relaxed);
+            is_here && client.is_subscriber() && client.can_move()
+        };
+        node.clients.all().into_iter().filter(will_move).collect::<Vec<_>>()
+    };
+    let (connection, subscribers) = tokio::join!(biased; connect, count);
+    let mut connection = connection?;
+    send_scripts(node, &mut connection.writer, &mut sent).await?;
+    announce(&mut connection.writer, epoch, subscribers.len()).await?;
+    let successor_has_begun = async {
+        // The node has the sender.
+        let mut course = node.service.course.subscribe();
+        course.wait_for(|course| course.successor != Some(successor)).await.map(drop).ok();
+        platform::sleep_ms(ARRIVAL_MS_MAX).await;
+    };
+    tokio::select! {
+        biased;
+        () = successor_has_begun => {}
+        recounted = recount(&mut connection.writer, epoch, subscribers) => if let Err(why) = recounted {
+            tracing::info!(%successor, why, "the successor may wait for a subscriber that has disconnected");
+        },
+    }
+    Ok(())
+}
+
+/// Corrects the number whenever a subscriber's connection ends here. All clients would wait for it otherwise.
+async fn recount(
+    writer: &mut BusWriter,
+    epoch: Epoch,
+    mut subscribers: Vec<Arc<ClientInfo>>,
+) -> Result<(), String> {
+    while let announced @ 1.. = subscribers.len() {
+        platform::sleep_ms(RECOUNT_PERIOD_MS).await;
+        subscribers.retain(|client| !client.killed.load(Ordering::Acquire));
+        if subscribers.len() < announced {
+            announce(writer, epoch, subscribers.len()).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn announce(writer: &mut BusWriter, epoch: Epoch, subscribers: usize) -> Result<(), String> {
+    let handover = Handover { epoch: epoch.0, subscribers: subscribers as u64 };
+    send(writer, Kind::Handover, &body::encode(&handover).map_err(|error| error.to_string())?).await
+}
+
+async fn send_scripts(
+    node: &Node,
+    writer: &mut BusWriter,
+    sent: &mut BTreeSet<(Sha, bool)>,
+) -> Result<(), String> {
+    for (sha, text, is_loaded) in node.scripts.all() {
+        if sent.insert((sha, is_loaded)) {
+            send(writer, if is_loaded { Kind::LoadedScript } else { Kind::EvaluatedScript }, &text).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn send(writer: &mut BusWriter, kind: Kind, body: &[u8]) -> Result<(), String> {
+    let mut frame = Vec::new();
+    Message { kind, channel: 0, body }.write(&mut frame);
+    writer.send(&frame).await.map_err(|error| error.to_string())
+}

@@ -1,0 +1,452 @@
+//! FORMAT: HF.FILL, by which `holdfast import` makes this master the replica of a foreign one. While the node
+//! is being filled, only the import writes, nothing expires or is evicted, and no slot moves.
+//!
+//! The import's state is a hash `:fill` in slot 0 of the system's database. It is written in the same group
+//! of records as the data, so the master's successor knows exactly what has been applied.
+//!
+//! ```text
+//! phase     filling | broken: a batch was applied in part | switched | cancelled
+//! run       names the process that may write
+//! source    what the operator has named
+//! summary   what the import has said at the switch
+//! at LANE   how far the import has come in one of its inputs, in its own words
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use holdfast_commands::context::{DataContext, DataHandler};
+use holdfast_commands::databases::Databases;
+use holdfast_ids::{DatabaseId, SLOT_COUNT, SlotId};
+use holdfast_protocol::command_table::arguments::{integer, is};
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::command_table::{Category, CommandId, Flag, resolve};
+use holdfast_protocol::help;
+use holdfast_protocol::resp::{Arguments, ReplyWriter};
+use holdfast_storage::keyspace::Keyspace;
+use holdfast_storage::log::{KEY_BYTES_MAX, LogHealth};
+use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
+use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::types::ValueRef;
+use holdfast_storage::{FILLING, is_note};
+
+use crate::acl::lines::STORED_KEY;
+use crate::call::Call;
+use crate::call::dispatch::Handler;
+use crate::client::session::Session;
+use crate::cluster::route;
+use crate::node::Node;
+use crate::node::permission::{self, Place};
+use crate::{blocking, scripting};
+
+const STATE: &[u8] = b":fill";
+/// A source has at most one lane for each slot, and the import has a few of its own.
+const FIELDS_MAX: usize = SLOT_COUNT as usize + 16;
+/// Most bytes of a field of the state, and of its value.
+const TEXT_BYTES_MAX: usize = 256 << 10;
+
+/// The state's fields.
+type State = BTreeMap<Vec<u8>, Vec<u8>>;
+
+fn text(text: impl Into<std::borrow::Cow<'static, str>>) -> CommandError {
+    CommandError::Text(text.into())
+}
+
+fn state_in(keys: &Keyspace) -> State {
+    let Some(ValueRef::Hash(state)) = keys.peek(STATE, 0) else { return State::new() };
+    state.iter().map(|(field, value)| (field.to_vec(), value.to_vec())).collect()
+}
+
+fn field<'s>(state: &'s State, name: &str) -> &'s [u8] {
+    state.get(name.as_bytes()).map_or(&[], Vec::as_slice)
+}
+
+fn is_closed(state: &State) -> bool {
+    matches!(field(state, "phase"), b"filling" | b"broken")
+}
+
+/// Checks that this run may write. It may mend a broken state only by starting over.
+fn check_run(state: &State, run: &[u8], may_be_broken: bool) -> CommandResult {
+    match field(state, "phase") {
+        b"cancelled" => Err(text("ERR The import was cancelled")),
+        _ if !is_closed(state) => Err(text("ERR This node is not being filled")),
+        _ if field(state, "run") != run => Err(text("ERR Another holdfast import has taken over")),
+        b"broken" if !may_be_broken => Err(text("STALE A batch was applied in part")),
+        _ => Ok(()),
+    }
+}
+
+fn note(data: &mut LockedSlots<'_>, mutation: &Mutation<'_>) {
+    data.select(DatabaseId::SYSTEM);
+    data.mutate_in(SlotId::default(), mutation);
+}
+
+fn set(data: &mut LockedSlots<'_>, fields: &[(&[u8], &[u8])]) {
+    let pairs = fields.iter().map(|&(name, value)| (name.into(), value.into())).collect();
+    note(data, &Mutation::HashSet { key: STATE.into(), pairs });
+}
+
+fn deletion(key: &[u8]) -> Mutation<'_> {
+    Mutation::Delete { key: key.into(), reason: DeleteReason::Command }
+}
+
+/// Begins a state without lanes, and closes the node.
+fn begin(data: &mut LockedSlots<'_>, run: &[u8], source: &[u8]) {
+    note(data, &deletion(STATE));
+    set(data, &[(b"phase", b"filling"), (b"run", run), (b"source", source)]);
+    note(data, &Mutation::SetString { key: FILLING.into(), value: source.into(), expiry: Expiry::Clear });
+}
+
+/// The slots and names of all libraries of functions. All slots are held.
+fn libraries(data: &mut LockedSlots<'_>) -> Vec<(SlotId, Vec<u8>)> {
+    let mut found = Vec::new();
+    data.select(DatabaseId::SYSTEM);
+    for slot in SlotId::all() {
+        data.visit(slot, |keys| keys.for_each(|name, _, _| found.push((slot, name.to_vec()))));
+    }
+    found.retain(|(_, name)| !is_note(name) && name != STORED_KEY);
+    found
+}
+
+fn delete_everything(data: &mut LockedSlots<'_>) {
+    for (slot, name) in libraries(data) {
+        data.mutate_in(slot, &deletion(&name));
+    }
+    SlotId::all().for_each(|slot| data.flush_all_databases(slot));
+}
+
+/// Does the work under the locks of these slots, the first of which is slot 0, and commits it. The reply
+/// waits for that.
+fn change<T>(
+    node: &Node,
+    request: &LockedSlots<'_>,
+    slots: &[SlotId],
+    work: impl FnOnce(&mut LockedSlots<'_>, &State) -> CommandResult<T>,
+) -> CommandResult<T> {
+    node.may_append(&node.config.snapshot())?;
+    if node.scripts.has_long_running() && !node.store.slots().are_unlocked(slots, false) {
+        return Err(CommandError::SlotClosed);
+    }
+    let mut scratch = Node::scratch();
+    let mut data = node.store.lock(slots, request.now_ms(), &mut scratch);
+    if !data.may_change() {
+        return Err(CommandError::SlotClosed);
+    }
+    data.select(DatabaseId::SYSTEM);
+    let state = data.visit(SlotId::default(), state_in);
+    let done = work(&mut data, &state);
+    let committed = blocking::commit_and_serve(node, data, None);
+    request.note_shown_lsn(committed.map_err(|error| CommandError::misconf(&error))?);
+    done
+}
+
+/// HF.FILL BEGIN run source, APPLY …, RESTART run, END run summary, CANCEL, STATE. All but APPLY answer with
+/// the state's fields and values, and each may be repeated.
+pub fn command(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>) -> CommandResult {
+    let (name, arguments) = (context.arguments[1].to_ascii_lowercase(), &context.arguments[2..]);
+    if arguments.iter().take(4).any(|word| word.len() > TEXT_BYTES_MAX) {
+        return Err(CommandError::too_long("a name or a position", TEXT_BYTES_MAX));
+    }
+    let state = match &name[..] {
+        b"apply" => return apply(node, session, context),
+        b"help" => {
+            help::reply(&mut context.reply, context.arguments);
+            return Ok(());
+        }
+        b"state" => {
+            context.data.select(DatabaseId::SYSTEM);
+            context.data.visit(SlotId::default(), state_in)
+        }
+        _ => change(node, context.data, &SlotId::all().collect::<Vec<_>>(), |data, state| {
+            change_phase(node, data, state, &name, arguments)?;
+            data.select(DatabaseId::SYSTEM);
+            Ok(data.visit(SlotId::default(), state_in))
+        })?,
+    };
+    context.reply.array(2 * state.len());
+    state.iter().flat_map(|(name, value)| [name, value]).for_each(|word| context.reply.bulk(word));
+    Ok(())
+}
+
+fn change_phase(
+    node: &Node,
+    data: &mut LockedSlots<'_>,
+    state: &State,
+    name: &[u8],
+    arguments: Arguments<'_>,
+) -> CommandResult {
+    let source = field(state, "source");
+    match (name, arguments) {
+        (b"begin", [_, wanted]) if wanted.iter().any(u8::is_ascii_control) => {
+            return Err(CommandError::Syntax);
+        }
+        (b"begin", [run, wanted]) if is_closed(state) && *wanted == source => set(data, &[(b"run", run)]),
+        (b"begin", _) if is_closed(state) => {
+            let source = String::from_utf8_lossy(source);
+            return Err(text(format!(
+                "ERR This node is being filled from {source}; holdfast import --cancel ends that"
+            )));
+        }
+        (b"begin", _) if node.store.slots().key_count() > 0 || !libraries(data).is_empty() => {
+            return Err(text("ERR This node is not empty: it has keys or functions"));
+        }
+        (b"begin", _) if data.has_moving() => return Err(text("TRYAGAIN Slots are moving")),
+        (b"begin", [run, source]) => begin(data, run, source),
+        (b"restart", [run]) => {
+            check_run(state, run, true)?;
+            delete_everything(data);
+            node.tracking.on_flush();
+            begin(data, run, source);
+        }
+        (b"end", [run, _]) if field(state, "phase") == b"switched" && field(state, "run") == *run => {}
+        (b"end", [run, summary]) => {
+            check_run(state, run, false)?;
+            set(data, &[(b"phase", b"switched"), (b"summary", summary)]);
+            note(data, &deletion(FILLING));
+        }
+        (b"cancel", []) if is_closed(state) => {
+            delete_everything(data);
+            node.tracking.on_flush();
+            set(data, &[(b"phase", b"cancelled")]);
+            note(data, &deletion(FILLING));
+        }
+        (b"cancel", []) => {}
+        _ => return Err(CommandError::Syntax),
+    }
+    Ok(())
+}
+
+/// The commands of a batch, checked before any of them runs.
+#[derive(Default)]
+struct Batch<'c> {
+    calls: Vec<(DatabaseId, Call<'c>, DataHandler)>,
+    /// FUNCTION changes libraries in a group of records of its own, so it is alone in its batch.
+    function: Option<Arguments<'c>>,
+    slots: Vec<SlotId>,
+}
+
+impl<'c> Batch<'c> {
+    /// Reads commands, each as its number of words and the words. SELECT chooses the database of the next
+    /// ones.
+    fn read(node: &Node, session: &Session, mut rest: Arguments<'c>) -> CommandResult<Self> {
+        let (mut batch, mut database, mut locks_all) = (Self::default(), DatabaseId::ZERO, false);
+        while let [count, more @ ..] = rest {
+            let count = usize::try_from(integer(count)?).ok().filter(|count| *count > 0);
+            let words;
+            (words, rest) =
+                count.and_then(|count| more.split_at_checked(count)).ok_or(CommandError::Syntax)?;
+            let (id, spec) = resolve(words)?;
+            let call = Call::new(id, spec, words);
+            if !session.login.needs_no_check() {
+                permission::check(node, session, &call.subject(database), Place::Exec)?;
+            }
+            match *call.handler {
+                _ if id == CommandId::Select => database = node.databases.parse_id(words[1])?,
+                _ if id == CommandId::Function
+                    && spec.has(Flag::Write)
+                    && rest.is_empty()
+                    && batch.calls.is_empty() =>
+                {
+                    batch.function = Some(words);
+                }
+                Handler::Data(run)
+                | Handler::Patterns(run)
+                | Handler::AllSlots(run)
+                | Handler::KeyOrNode(run, _)
+                    if !spec.has(Flag::NoMulti)
+                        && (spec.has(Flag::Write) || call.keys().next().is_some()) =>
+                {
+                    if call.keys().any(|key| key.len() > KEY_BYTES_MAX) {
+                        return Err(CommandError::too_long("a key", KEY_BYTES_MAX));
+                    }
+                    locks_all |= matches!(call.handler, Handler::AllSlots(_))
+                        || call.handler.may_lock_more_slots(words);
+                    batch.slots.extend(call.keys().map(SlotId::of_key));
+                    batch.calls.push((database, call, run));
+                }
+                _ => return Err(text(format!("ERR An import cannot run '{}'", spec.name))),
+            }
+        }
+        batch.slots.sort_unstable();
+        batch.slots.dedup();
+        if let Some(cluster) = &node.cluster {
+            let (view, config) = (cluster.view(), node.config.snapshot());
+            let request = route::Request { readonly_command: false, readonly_client: false };
+            batch
+                .slots
+                .iter()
+                .try_for_each(|slot| route::may_serve(&view.routes, *slot, request, &config))?;
+        }
+        if locks_all {
+            batch.slots = SlotId::all().collect();
+        } else if batch.slots.first() != Some(&SlotId::default()) {
+            batch.slots.insert(0, SlotId::default());
+        }
+        Ok(batch)
+    }
+}
+
+/// Runs a command at a time at which nothing has expired. The source deletes what has expired by its own
+/// clock; until then it may give a key more time.
+fn run(call: &Call<'_>, handler: DataHandler, mut context: DataContext<'_, '_>) -> CommandResult {
+    let data = &mut *context.data;
+    let now_ms = data.now_ms();
+    // The commands of streams keep the time.
+    let expiries = call.keys().filter_map(|key| data.keyspace(key).expiry_ms(key));
+    let time_ms = if call.spec.is_in(Category::Stream) {
+        expiries.fold(now_ms, |time, at| time.min(at - 1))
+    } else {
+        0
+    };
+    data.set_now_ms(time_ms);
+    let done = handler(&mut context);
+    context.data.set_now_ms(now_ms);
+    done
+}
+
+/// HF.FILL APPLY run lane from to [count word …]…: if the lane is at `from`, runs the commands, and the lane
+/// is at `to`. Answers with the replies of the commands that only read.
+fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>) -> CommandResult {
+    let arguments = context.arguments;
+    let [_, _, run_name, lane, from, to, commands @ ..] = arguments else { return Err(CommandError::Syntax) };
+    let (batch, lane) = (Batch::read(node, session, commands)?, [b"at ", *lane].concat());
+    if !node.store.log().has_space_for(commands.iter().map(|word| word.len() as u64).sum()) {
+        return Err(CommandError::misconf(&LogHealth::NoSpace));
+    }
+    if node.is_over_memory(&node.config.snapshot())
+        && batch.calls.iter().any(|(_, call, _)| call.spec.has(Flag::DenyOom))
+    {
+        return Err(CommandError::Oom);
+    }
+    // `false`: the batch was applied before, and the answer was lost.
+    let is_due = |state: &State| {
+        // After the switch the import may still move a lane, to note that its hook has run.
+        if !(commands.is_empty() && field(state, "phase") == b"switched" && field(state, "run") == *run_name)
+        {
+            check_run(state, run_name, commands.is_empty())?;
+        }
+        match state.get(&lane).map_or(&[][..], Vec::as_slice) {
+            at if at == *from && state.len() < FIELDS_MAX => Ok(true),
+            at if at == *to => Ok(false),
+            at => Err(text(format!("STALE The lane is at '{}'", at.escape_ascii()))),
+        }
+    };
+    let (mut replies, mut count, protocol) = (Vec::new(), 0, session.protocol);
+    // It may be run again if the node ends before the lane has moved. That changes nothing.
+    if let Some(words) = batch.function
+        && change(node, context.data, &batch.slots, |_, state| is_due(state))?
+    {
+        scripting::functions::refresh(node);
+        let is_gone = || !node.libraries.now().libraries.contains_key(&*String::from_utf8_lossy(words[2]));
+        if !(is(words[1], "DELETE") && is_gone()) {
+            let (reply, databases) = (ReplyWriter::new(&mut replies, protocol), node.databases);
+            let mut inner =
+                DataContext { arguments: words, data: context.data, reply, rng: context.rng, databases };
+            scripting::functions::manage(node, None, &mut inner)?;
+            replies.clear();
+        }
+    }
+    let rng = &mut *context.rng;
+    change(node, context.data, &batch.slots, |data, state| {
+        if !is_due(state)? {
+            return Ok(());
+        }
+        for (database, call, handler) in &batch.calls {
+            let start = replies.len();
+            data.select(*database);
+            // Each master of a cluster swaps its part of the databases.
+            let in_cluster = node.databases.in_cluster && call.id != CommandId::Swapdb;
+            let (reply, databases) =
+                (ReplyWriter::new(&mut replies, protocol), Databases { in_cluster, ..node.databases });
+            if let Err(error) =
+                run(call, *handler, DataContext { arguments: call.words, data, reply, rng, databases })
+            {
+                set(data, &[(b"phase", b"broken")]);
+                let (name, key) = (call.spec.name, call.keys().next().unwrap_or_default().escape_ascii());
+                return Err(text(format!(
+                    "ERR '{name}' has failed for the key \"{key}\" of database {}: {error}",
+                    database.0
+                )));
+            }
+            if matches!(call.id, CommandId::Flushall | CommandId::Flushdb) {
+                node.tracking.on_flush();
+            }
+            match call.spec.has(Flag::Write) {
+                true => replies.truncate(start),
+                false => count += 1,
+            }
+        }
+        set(data, &[(&lane, to)]);
+        Ok(())
+    })?;
+    context.reply.array(count);
+    context.reply.raw(&replies);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::node::testing::TestNode;
+
+    #[test]
+    fn a_batch_is_applied_once_and_only_by_the_newest_run() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        for (command, expected) in [
+            ("SET k v", "OK"),
+            ("HF.FILL BEGIN one there", "ERR This node is not empty"),
+            ("FLUSHALL", "OK"),
+            ("HF.FILL BEGIN one there", "phase filling"),
+            ("SET k v", "READONLY this node is being filled from there"),
+            ("HF.FILL BEGIN two elsewhere", "ERR This node is being filled from there"),
+            ("HF.FILL APPLY one 0  a 2 INCR n 2 INCR m", ""),
+            ("HF.FILL APPLY one 0  a 2 INCR n 2 INCR m", ""),
+            ("HF.FILL APPLY one 0 b c 2 INCR n", "STALE"),
+            ("HF.FILL APPLY one 0 a b 2 INCR n 1 SHUTDOWN", "ERR An import cannot run 'shutdown'"),
+            ("HF.FILL BEGIN two there", "at 0 a"),
+            ("HF.FILL APPLY one 0 a b 2 INCR n", "ERR Another holdfast import has taken over"),
+            ("GET n", "1"),
+            ("HF.FILL APPLY two 0 a b 2 INCR n 3 SADD n x", "ERR 'sadd' has failed for the key \"n\""),
+            ("HF.FILL APPLY two 0 a b 2 INCR n", "STALE"),
+            ("HF.FILL END two done", "STALE"),
+            ("HF.FILL RESTART two", "phase filling"),
+            ("DBSIZE", "0"),
+            ("HF.FILL END two done", "phase switched"),
+            ("SET k v", "OK"),
+            ("HF.FILL CANCEL", "phase switched"),
+            ("GET k", "v"),
+        ] {
+            let reply = client.call(command).replace(['[', ']', ',', '"'], "");
+            assert!(
+                reply.contains(&expected.replace('"', ""))
+                    && (!expected.is_empty() || !reply.contains("ERR")),
+                "{command}: {reply}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_client_that_was_blocked_before_takes_nothing_and_commands_are_taken_as_redis_passes_them_on() {
+        let test = TestNode::standalone();
+        let (mut client, mut worker) = (test.client(), test.client());
+        let _blocked = worker.request("BLPOP jobs 0");
+        client.call("HF.FILL BEGIN run there");
+        client.call("HF.FILL APPLY run 0  a 3 RPUSH jobs a 8 XADD s IDMP p i 1-1 f v 10 XADD s MAXLEN = 1 LIMIT 100 2-1 f v");
+        assert_eq!([client.call("LLEN jobs"), client.call("XLEN s")], ["1", "1"]);
+        client.call("HF.FILL END run done");
+        assert_eq!(client.call("XADD s IDMP p i * f v"), "1-1");
+    }
+
+    #[test]
+    fn a_key_whose_time_is_over_here_stays_until_the_source_has_decided() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        client.call("HF.FILL BEGIN run there");
+        client.call("HF.FILL APPLY run 0  a 5 SET n 7 PXAT 5 5 XADD s 1-1 f v 3 PEXPIREAT s 5");
+        assert_eq!((client.call("EXISTS n s"), test.node.may_expire()), ("0".to_owned(), false));
+        client.call("HF.FILL APPLY run 0 a b 2 INCR n 2 PERSIST n 5 XADD s 2-1 f v 2 PERSIST s");
+        assert_eq!([client.call("GET n"), client.call("XLEN s")], ["8", "2"]);
+        client.call("HF.FILL CANCEL");
+        assert_eq!([client.call("DBSIZE"), client.call("SET k v")], ["0", "OK"]);
+    }
+}

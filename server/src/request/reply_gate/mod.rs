@@ -1,0 +1,362 @@
+//! Sends replies in order, and holds each back until the log has reached the LSN that it shows. There is one
+//! gate per worker. The worker's connections hand over their output; [`ReplyGate::flush`] writes the log once
+//! for all of them and sends the replies that may be sent.
+
+/// One connection's output.
+mod output;
+
+use std::cell::{Cell, RefCell};
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use holdfast_ids::Lsn;
+use holdfast_storage::log::{AckLevel, Log};
+use tokio::sync::Notify;
+
+use crate::client::key_event_queue::Publication;
+use crate::platform::sabotage::{self, Switch};
+use crate::platform::{BatchSender, probe};
+
+pub use output::{Outlet, Output};
+
+struct HeldOutlet {
+    lsn: Lsn,
+    outlet: Rc<Outlet>,
+}
+
+impl PartialEq for HeldOutlet {
+    fn eq(&self, other: &Self) -> bool {
+        self.lsn == other.lsn
+    }
+}
+impl Eq for HeldOutlet {}
+impl PartialOrd for HeldOutlet {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+impl Ord for HeldOutlet {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        self.lsn.cmp(&other.lsn)
+    }
+}
+
+/// A published message that waits for its LSN. Messages with the same LSN stay in the order in which they
+/// were published.
+struct HeldMessage {
+    lsn: Lsn,
+    number: u64,
+    published: Publication,
+    /// The client that published the message, unless it has disconnected. A message about a key has none.
+    outlet: Weak<Outlet>,
+}
+
+impl HeldMessage {
+    /// Takes the message out, and counts it no longer as unheard in the output of the client that published
+    /// it.
+    fn release(self) -> Publication {
+        if let Some(outlet) = self.outlet.upgrade() {
+            let mut output = outlet.output.borrow_mut();
+            output.unpublished_bytes -= self.published.memory_bytes();
+            outlet.info.unheard_messages.fetch_sub(1, Relaxed);
+            if output.wake_when_sent {
+                outlet.info.wake.send();
+            }
+        }
+        self.published
+    }
+}
+
+impl PartialEq for HeldMessage {
+    fn eq(&self, other: &Self) -> bool {
+        self.number == other.number
+    }
+}
+impl Eq for HeldMessage {}
+impl PartialOrd for HeldMessage {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+impl Ord for HeldMessage {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        (self.lsn, self.number).cmp(&(other.lsn, other.number))
+    }
+}
+
+/// Holds back the replies of one worker's connections.
+pub struct ReplyGate {
+    sender: RefCell<BatchSender>,
+    /// Outlets whose output is sent in this turn. Empty between turns.
+    due: RefCell<Vec<Rc<Outlet>>>,
+    held_messages: RefCell<BinaryHeap<Reverse<HeldMessage>>>,
+    next_message_number: Cell<u64>,
+    submitted: RefCell<Vec<Rc<Outlet>>>,
+    held_outlets: RefCell<BinaryHeap<Reverse<HeldOutlet>>>,
+    /// Notified by the worker's connections when they submit output, and by the log when a position moves.
+    wake: Arc<Notify>,
+    /// The log's era when the held replies were made.
+    era: Cell<u64>,
+    /// Buffers for output, which are lent to connections that have some.
+    spares: RefCell<Vec<Vec<u8>>>,
+    /// See [`Self::take_writes`].
+    writes: Cell<u64>,
+}
+
+/// How many empty buffers are kept for the next turn, and how large such a buffer may be.
+const SPARES_KEPT: usize = 64;
+const SPARE_BYTES_MAX: usize = 64 * 1024;
+
+impl ReplyGate {
+    /// A gate that sends replies through `sends`.
+    pub fn new(sender: BatchSender) -> Self {
+        Self {
+            sender: RefCell::new(sender),
+            due: RefCell::default(),
+            held_messages: RefCell::default(),
+            next_message_number: Cell::default(),
+            submitted: RefCell::default(),
+            held_outlets: RefCell::default(),
+            wake: Arc::default(),
+            era: Cell::default(),
+            spares: RefCell::default(),
+            writes: Cell::default(),
+        }
+    }
+
+    /// Wakes the gate. The caller subscribes it to the log's positions.
+    pub fn waker(&self) -> Arc<Notify> {
+        self.wake.clone()
+    }
+
+    /// From now on replies wait for this log.
+    pub fn follow(&self, log: &Log) {
+        self.era.set(log.positions().era());
+    }
+
+    /// Lends a buffer to a connection's output, unless it has one.
+    pub fn lend_buffer(&self, output: &mut Output) {
+        if output.bytes.capacity() == 0
+            && let Some(spare) = self.spares.borrow_mut().pop()
+        {
+            output.bytes = spare;
+        }
+    }
+
+    /// Takes the lent buffer back, unless it holds output.
+    pub fn return_buffer(&self, output: &mut Output) {
+        if let Some(spare) = output.take_empty_buffer() {
+            let mut spares = self.spares.borrow_mut();
+            if spares.len() < SPARES_KEPT && spare.capacity() <= SPARE_BYTES_MAX {
+                spares.push(spare);
+            }
+        }
+    }
+
+    /// Queues a connection's output. It is sent after the worker's other ready connections had their turn.
+    pub fn submit(&self, outlet: &Rc<Outlet>) {
+        let mut submitted = self.submitted.borrow_mut();
+        if submitted.is_empty() {
+            self.wake.notify_one();
+        }
+        submitted.push(outlet.clone());
+    }
+
+    /// As [`Self::submit`], but the output is sent before what was submitted earlier. A client that was
+    /// blocked gets its element before the client that has added it gets its reply, as in Redis.
+    pub fn submit_first(&self, outlet: &Rc<Outlet>) {
+        self.submit(outlet);
+        let mut submitted = self.submitted.borrow_mut();
+        let last = submitted.len() - 1;
+        submitted.swap(0, last);
+    }
+
+    /// Queues a published message until the log is safe up to `lsn`. The client that published it is notified
+    /// when it leaves the queue.
+    pub fn hold_message(&self, lsn: Lsn, published: Publication, outlet: Weak<Outlet>) {
+        let lsn = if sabotage::is_on(Switch::MessagesNotGated) { Lsn::ZERO } else { lsn };
+        let number = self.next_message_number.get();
+        self.next_message_number.set(number + 1);
+        self.held_messages.borrow_mut().push(Reverse(HeldMessage { lsn, number, published, outlet }));
+        self.wake.notify_one();
+    }
+
+    /// The next message that others may get, now that the log has reached this position.
+    fn next_safe_message(&self, reached: Lsn) -> Option<Publication> {
+        let mut held_messages = self.held_messages.borrow_mut();
+        if held_messages.peek().is_none_or(|Reverse(first)| first.lsn > reached) {
+            return None;
+        }
+        held_messages.pop().map(|Reverse(message)| message.release())
+    }
+
+    /// One turn: writes the log up to what the submitted replies show, sends the replies that have reached
+    /// the configured level, and keeps the rest. Returns the bytes sent. Published messages that are safe by
+    /// now are handed to `publish`, all at once, before any reply is sent, so that a client which has its
+    /// reply can rely on that.
+    pub fn flush(&self, log: &Log, level: AckLevel, publish: impl FnOnce(Vec<Publication>)) -> usize {
+        let mut submitted = std::mem::take(&mut *self.submitted.borrow_mut());
+        let newest = submitted
+            .iter()
+            .filter_map(|outlet| outlet.output.borrow().gates.back().map(|gate| gate.1))
+            .chain(self.held_messages.borrow().iter().map(|Reverse(message)| message.lsn))
+            .max();
+        if let Some(lsn) = newest
+            && log.positions().written_lsn() < lsn
+            && let Err(error) = log.submit(lsn)
+        {
+            // On a full disk the log keeps what is pending and writes it when there is space, so the replies
+            // wait. A poisoned log never writes again: the connections are closed without an answer, so that
+            // nothing is acknowledged that may be lost.
+            if error.is_final() {
+                submitted.iter().for_each(|outlet| outlet.break_off());
+            }
+        }
+        let reached = log.positions().reached(level);
+        // Read after the position. A truncation counts itself before it moves the positions, so a position
+        // from after it is never taken for one from before.
+        let era = log.positions().era();
+        if self.era.replace(era) != era {
+            // What the replies show was taken back: this node was no longer the master when it logged it.
+            submitted.retain(|outlet| {
+                let shows_data = outlet.output.borrow().gates.iter().any(|&(_, lsn)| lsn > Lsn::ZERO);
+                if shows_data {
+                    outlet.break_off();
+                }
+                !shows_data
+            });
+            self.break_off_held();
+            // These messages may tell of changes that were taken back.
+            self.held_messages.borrow_mut().drain().for_each(|Reverse(message)| drop(message.release()));
+        }
+        let safe: Vec<_> = std::iter::from_fn(|| self.next_safe_message(reached)).collect();
+        if !safe.is_empty() {
+            publish(safe);
+        }
+        let mut due = self.due.borrow_mut();
+        let is_due = |outlet: &Rc<Outlet>| !std::mem::replace(&mut outlet.output.borrow_mut().is_due, true);
+        due.extend(submitted.drain(..).filter(is_due));
+        if self.submitted.borrow().is_empty() {
+            *self.submitted.borrow_mut() = submitted;
+        }
+        let mut held_outlets = self.held_outlets.borrow_mut();
+        while held_outlets.peek().is_some_and(|Reverse(first)| first.lsn <= reached) {
+            if let Some(Reverse(HeldOutlet { outlet, .. })) = held_outlets.pop() {
+                outlet.output.borrow_mut().is_held = false;
+                due.extend(Some(outlet).filter(is_due));
+            }
+        }
+        for outlet in &*due {
+            outlet.output.borrow_mut().open_up_to(reached);
+            probe::replies_released(outlet.info.id, reached);
+        }
+        let sent_in_batch = self.send_batch(&due);
+        let mut sent = 0;
+        for (index, outlet) in due.drain(..).enumerate() {
+            let bytes = outlet.send(sent_in_batch.get(index).copied().unwrap_or(0));
+            sent += bytes;
+            self.writes.set(self.writes.get() + u64::from(bytes > 0));
+            self.hold_rest(&mut held_outlets, outlet);
+        }
+        sent
+    }
+
+    /// How often replies were sent to a client since the last call.
+    pub fn take_writes(&self) -> u64 {
+        self.writes.take()
+    }
+
+    /// Sends the beginning of each open output with one system call for all of them. Returns the bytes sent
+    /// of each. That may be less than everything, or nothing. The caller sends the rest one by one.
+    fn send_batch(&self, due: &[Rc<Outlet>]) -> Vec<usize> {
+        let mut sender = self.sender.borrow_mut();
+        if due.len() < 2 || !sender.is_available() {
+            return Vec::new();
+        }
+        let outputs: Vec<_> = due.iter().map(|outlet| outlet.output.borrow()).collect();
+        let (mut indexes, mut open) = (Vec::with_capacity(due.len()), Vec::with_capacity(due.len()));
+        for (index, (outlet, output)) in due.iter().zip(&outputs).enumerate() {
+            // A blocked socket is left out: only an ordinary write to it tells the waiting task whether it
+            // takes more.
+            if output.sent < output.open
+                && !output.is_blocked
+                && let Some(socket) = outlet.stream.socket()
+            {
+                indexes.push(index);
+                open.push((socket, &output.bytes[output.sent..output.open]));
+            }
+        }
+        let mut sent = vec![0; due.len()];
+        if open.len() > 1 {
+            sender.send(&open, |index, bytes| sent[indexes[index]] = bytes);
+        }
+        sent
+    }
+
+    /// Called after an outlet's output was sent. Queues the outlet again if some of its replies are still
+    /// held.
+    fn hold_rest(&self, held_outlets: &mut BinaryHeap<Reverse<HeldOutlet>>, outlet: Rc<Outlet>) {
+        let mut output = outlet.output.borrow_mut();
+        output.is_due = false;
+        self.return_buffer(&mut output);
+        if let Some(lsn) = output.first_held_lsn()
+            && !output.is_held
+            && !output.is_broken
+        {
+            output.is_held = true;
+            drop(output);
+            held_outlets.push(Reverse(HeldOutlet { lsn, outlet }));
+        }
+    }
+
+    /// Whether a message waits for the log.
+    pub fn holds_messages(&self) -> bool {
+        !self.held_messages.borrow().is_empty()
+    }
+
+    /// Whether a reply or a message waits for the log.
+    pub fn holds_something(&self) -> bool {
+        !self.held_outlets.borrow().is_empty() || !self.held_messages.borrow().is_empty()
+    }
+
+    /// Closes all connections with held replies, without an answer: the log can never reach what these
+    /// replies wait for.
+    pub fn break_off_held(&self) {
+        for Reverse(HeldOutlet { outlet, .. }) in self.held_outlets.borrow_mut().drain() {
+            outlet.break_off();
+        }
+    }
+}
+
+#[cfg(all(test, not(feature = "simulation")))]
+mod tests {
+    use super::*;
+    use crate::client::clients::Clients;
+    use crate::node::testing::block_on;
+    use crate::platform::{self, ClientStream};
+
+    #[test]
+    fn the_reply_to_a_client_that_was_blocked_is_sent_first() {
+        block_on(async {
+            let listener = platform::bind("127.0.0.1", 0, 8).unwrap();
+            let port = listener.local_addr().unwrap().port();
+            let (gate, clients) = (ReplyGate::new(BatchSender::unavailable()), Clients::default());
+            let mut outlets = Vec::new();
+            for _ in 0..3 {
+                let stream = platform::connect("127.0.0.1", port).await.unwrap();
+                let (_, stream) = platform::split(ClientStream::Plain(stream));
+                let (stream, info) = (crate::client::stream::ToClient::Socket(stream), clients.unlisted());
+                outlets.push(Rc::new(Outlet { stream, info, output: RefCell::default() }));
+            }
+            gate.submit(&outlets[0]);
+            gate.submit(&outlets[1]);
+            gate.submit_first(&outlets[2]);
+            let submitted = gate.submitted.borrow();
+            assert!(Rc::ptr_eq(&submitted[0], &outlets[2]));
+            assert_eq!(submitted.len(), 3);
+        });
+    }
+}

@@ -1,0 +1,12 @@
+//! What the node counts and measures about its own work. Modules in layer order, lowest first.
+
+/// Counters that INFO shows.
+pub mod counters;
+/// What one call of a command has cost.
+pub mod cost;
+/// What the commands of each slot have cost (CLUSTER SLOT-STATS).
+pub mod slot_costs;
+/// The keys that cost most (HOTKEYS).
+pub mod hot_keys;
+/// Events that took long (LATENCY).
+pub mod latency;

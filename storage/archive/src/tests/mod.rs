@@ -1,0 +1,551 @@
+//! Tests of uploading and restoring, with real stores and a storage in memory.
+
+/// Second writers, damage, clocks, and what is deleted.
+mod distrust;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use holdfast_ids::{ClusterId, CommitLimit, DatabaseId, Epoch, Lsn, SlotId, SlotRange};
+use holdfast_storage::checkpoint::image_format::ImageBuilder;
+use holdfast_storage::log::view_checked_record;
+use holdfast_storage::migration::{IncomingSlots, OutgoingSlots, SlotOwner, finish_old_moves};
+use holdfast_storage::mutation::{Expiry, ListEnd, Mutation};
+use holdfast_storage::platform::clock::wall_clock_ms;
+use holdfast_storage::slots::{LockedSlots, Scratch};
+use holdfast_storage::store::{Store, StoreConfig};
+use holdfast_storage::types::ValueRef;
+
+use crate::catalog::Catalog;
+use crate::contents::{Mark, epoch_before};
+use crate::names::{self, Object};
+use crate::objects::{InMemory, Objects};
+use crate::plan::{Moment, PlanError, plan};
+use crate::prune::prune;
+use crate::restore::{Rehearsal, Restored, restore, rounds};
+use crate::upload::{Role, Settings, Uploader};
+
+const CLUSTER: ClusterId = ClusterId([7; 20]);
+/// Bytes of log after which an index is due, unless the images have more.
+const RARELY: u64 = u64::MAX;
+const ALWAYS: u64 = 0;
+
+struct Shard {
+    store: Arc<Store>,
+    uploader: Uploader,
+    keep_ms: Option<u64>,
+}
+
+fn settings(index_bytes: u64) -> Settings {
+    Settings { delay_ms: 60_000, index_bytes, is_backup: false, keep_ms: None, reading: 1 }
+}
+
+fn storage() -> Arc<dyn Objects> {
+    Arc::new(InMemory::default())
+}
+
+impl Shard {
+    fn open(path: &Path, objects: &Arc<dyn Objects>) -> Self {
+        let mut config = StoreConfig {
+            load_threads: 1,
+            checkpoint_log_size: 0,
+            retain_bytes: 0,
+            ..StoreConfig::default()
+        };
+        config.log.segment_size = 1 << 20;
+        Self {
+            store: Store::open(path, config).unwrap().0,
+            uploader: Uploader::new(objects.clone()),
+            keep_ms: None,
+        }
+    }
+
+    fn change(&self, slot: SlotId, work: impl FnOnce(&mut LockedSlots<'_>)) {
+        let mut scratch = Scratch::default();
+        let mut data = self.store.lock(&[slot], wall_clock_ms(), &mut scratch);
+        work(&mut data);
+        self.store.log().write_up_to(data.commit().unwrap()).unwrap();
+    }
+
+    fn mutate(&self, mutation: &Mutation<'_>) {
+        self.change(SlotId::of_key(mutation.key().unwrap()), |data| _ = data.mutate(mutation));
+    }
+
+    fn set(&self, key: &str, value: &[u8]) {
+        self.mutate(&Mutation::SetString {
+            key: key.as_bytes().into(),
+            value: value.into(),
+            expiry: Expiry::Clear,
+        });
+    }
+
+    fn push(&self, key: &str) {
+        let values = std::iter::once(b"x"[..].into()).collect();
+        self.mutate(&Mutation::ListPush { key: key.as_bytes().into(), end: ListEnd::Right, values });
+    }
+
+    /// Uploads all that is committed.
+    fn upload(&mut self, index_bytes: u64) {
+        self.store.log().sync().unwrap();
+        let role = Role {
+            cluster: CLUSTER,
+            leads: true,
+            slots: SlotRange::fold(SlotId::all()),
+            shards: [self.store.shard_id()].into(),
+        };
+        for _ in 0..2 {
+            self.uploader.hurry();
+            while self
+                .uploader
+                .step_and_check(
+                    &self.store,
+                    &|| role.clone(),
+                    Settings { keep_ms: self.keep_ms, ..settings(index_bytes) },
+                )
+                .unwrap()
+            {}
+        }
+    }
+
+    fn repair(&mut self) {
+        self.uploader.repair();
+        self.upload(RARELY);
+        let verdict = self.uploader.verdict();
+        assert!(
+            !verdict.is_repairing && verdict.damage.is_none() && verdict.rivals.is_empty(),
+            "{verdict:?}"
+        );
+    }
+
+    /// Becomes a master that has the log only up to here.
+    fn fail_over(&self, kept: Lsn) {
+        self.store.truncate_at(kept).unwrap();
+        self.store.slots().open_to_commands();
+        self.store.log().positions().set_commit_limit(CommitLimit::default());
+        self.store.log().start_epoch(Epoch(5), self.store.node_id(), wall_clock_ms()).unwrap();
+    }
+
+    fn place_at(&self, lsn: Lsn) -> ([u8; 20], u64, u64) {
+        (self.store.shard_id().0, lsn.0, epoch_before(&self.store.log().epoch_history(), lsn).0)
+    }
+
+    /// The present moment, and what it must give.
+    fn mark(&self) -> (Moment, Digests) {
+        let mark =
+            Mark { at_ms: u64::MAX, shards: vec![self.place_at(self.store.log().end().lsn)], backup: None };
+        let digests = SlotId::all().map(|slot| (slot, self.store.slot_digest(slot)));
+        (Moment::Mark(mark), digests.filter(|(_, digest)| *digest != 0).collect())
+    }
+}
+
+type Digests = BTreeMap<SlotId, u64>;
+
+fn restored(objects: &Arc<dyn Objects>, moment: &Moment, slots: &[SlotId]) -> Result<Restored, PlanError> {
+    let cuts = plan(&Catalog::read(objects.clone(), CLUSTER, &[])?, moment)?;
+    Ok(restore(objects, &cuts, slots, &mut |_| ())?)
+}
+
+fn digests(objects: &Arc<dyn Objects>, moment: &Moment) -> Result<Digests, PlanError> {
+    let slots = restored(objects, moment, &Vec::from_iter(SlotId::all()))?.slots;
+    Ok(slots
+        .into_iter()
+        .map(|(slot, data)| (slot, data.digest()))
+        .filter(|(_, digest)| *digest != 0)
+        .collect())
+}
+
+fn names_in(objects: &Arc<dyn Objects>) -> Vec<String> {
+    objects.list(&CLUSTER.to_string(), "").unwrap().into_iter().map(|object| object.name).collect()
+}
+
+fn noise(bytes: usize) -> Vec<u8> {
+    std::iter::repeat_with(|| fastrand::u8(..)).take(bytes).collect()
+}
+
+fn next_millisecond() {
+    std::thread::sleep(std::time::Duration::from_millis(2));
+}
+
+#[test]
+fn every_moment_is_restored_and_unchanged_images_are_uploaded_once() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut shard = Shard::open(directory.path(), &objects);
+    // One slot's image needs several objects.
+    (0..20).for_each(|number| shard.set(&format!("{{large}}{number}"), &noise(1 << 20)));
+    shard.store.checkpoint().unwrap();
+    shard.upload(ALWAYS);
+    let (mut moments, uploaded) = (Vec::new(), shard.uploader.progress.uploaded_bytes);
+    assert!((20 << 20..23 << 20).contains(&uploaded), "images in place of the log that is gone: {uploaded}");
+    for round in 0..90 {
+        shard.push(&format!("list{}", round % 7));
+        if round % 9 == 0 {
+            let (mark, expected) = shard.mark();
+            moments.extend([(mark, expected.clone()), (Moment::Time(wall_clock_ms()), expected)]);
+            next_millisecond();
+        }
+        shard.upload(ALWAYS);
+        if round == 40 {
+            shard.uploader = Uploader::new(objects.clone());
+        }
+    }
+    assert!(shard.uploader.progress.uploaded_bytes < 1 << 20);
+    let catalog = Catalog::read(objects.clone(), CLUSTER, &[]).unwrap();
+    let [stretch] = &catalog.stretches[..] else { panic!("a new uploader continues the stretch") };
+    assert!(stretch.indexes.len() > 3, "{:?}", stretch.indexes);
+    for (moment, expected) in moments.iter().chain([&(Moment::Newest, shard.mark().1)]) {
+        assert_eq!(digests(&objects, moment).unwrap(), *expected, "{moment:?}");
+    }
+    let all = Vec::from_iter(SlotId::all());
+    assert_eq!(
+        Rehearsal::of(&catalog, stretch).unwrap().unwrap().compare(&objects, &all, &mut |_| ()).unwrap(),
+        8
+    );
+    assert!(rounds(&plan(&catalog, &Moment::Newest).unwrap(), &all, 1 << 20).len() > 1);
+    assert!(matches!(digests(&objects, &Moment::Time(wall_clock_ms() + 5000)), Err(PlanError::Lacks(_))));
+    assert!(matches!(digests(&objects, &Moment::Time(1)), Err(PlanError::TooEarly)));
+}
+
+#[test]
+fn a_rehearsal_notices_images_that_the_log_does_not_give() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut shard = Shard::open(directory.path(), &objects);
+    shard.set("key", b"logged");
+    let unlogged = Mutation::SetInteger { key: b"key"[..].into(), value: 1 };
+    shard.store.slots().with(SlotId::of_key(b"key"), |slot| slot.load(&unlogged)).unwrap();
+    shard.upload(ALWAYS);
+    let catalog = Catalog::read(objects.clone(), CLUSTER, &[]).unwrap();
+    let rehearsal = Rehearsal::of(&catalog, &catalog.stretches[0]).unwrap().unwrap();
+    let error = rehearsal.compare(&objects, &[SlotId::of_key(b"key")], &mut |_| ()).unwrap_err();
+    assert!(error.to_string().contains("is not what the older image and the log give"), "{error}");
+}
+
+#[test]
+fn only_committed_log_is_uploaded_and_a_newer_epoch_replaces_a_lost_end() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut shard = Shard::open(directory.path(), &objects);
+    shard.push("list");
+    let (committed, before) = (shard.store.log().end().lsn, shard.mark().1);
+    shard.store.log().positions().set_commit_limit(CommitLimit::Written { others: committed });
+    shard.push("list");
+    shard.upload(ALWAYS);
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), before);
+    assert_eq!(
+        names_in(&objects).iter().filter(|name| name.contains("/index/")).count(),
+        1,
+        "the images have too much"
+    );
+
+    // With `write-ack local` it counts as committed, and is lost all the same.
+    shard.store.log().positions().set_commit_limit(CommitLimit::default());
+    shard.upload(ALWAYS);
+    let (lost, with_lost) = shard.mark();
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), with_lost);
+    shard.fail_over(committed);
+    (0..3).for_each(|_| shard.push("other"));
+    shard.upload(RARELY);
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.mark().1);
+    assert!(matches!(digests(&objects, &lost), Err(PlanError::Lacks(_))));
+    let stretches = Catalog::read(objects, CLUSTER, &[]).unwrap().stretches;
+    assert!(stretches.len() == 1 && stretches[0].has_lost_records());
+}
+
+#[test]
+fn log_is_kept_up_to_the_backlog_and_a_gap_begins_a_new_stretch() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut shard = Shard::open(directory.path(), &objects);
+    shard.push("list");
+    shard.upload(RARELY);
+    let mut marks = vec![shard.mark()];
+    for (backlog, stretches) in [(u64::MAX, 1), (1 << 20, 2)] {
+        shard.store.set_needed_by_archive(shard.uploader.progress.archived, backlog);
+        (0..8).for_each(|_| shard.set("large", &noise(512 << 10)));
+        marks.push(shard.mark());
+        shard.push("list");
+        shard.store.checkpoint().unwrap();
+        let first = shard.store.log().first_lsn();
+        shard.upload(RARELY);
+        assert_eq!(Catalog::read(objects.clone(), CLUSTER, &[]).unwrap().stretches.len(), stretches);
+        assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.mark().1);
+        shard.store.set_needed_by_archive(shard.uploader.progress.archived, backlog);
+        shard.store.release_archived_log();
+        assert!(
+            shard.store.log().first_lsn() > first,
+            "what the archive has is released without a checkpoint"
+        );
+    }
+    assert!(matches!(digests(&objects, &marks.pop().unwrap().0), Err(PlanError::Lacks(_))));
+    for (mark, expected) in marks {
+        assert_eq!(digests(&objects, &mark).unwrap(), expected);
+    }
+}
+
+#[test]
+fn an_older_directory_replaces_nothing_even_when_its_log_has_the_same_length() {
+    let (root, objects) = (tempfile::tempdir().unwrap(), storage());
+    let (own, copy) = (root.path().join("own"), root.path().join("copy"));
+    let mut shard = Shard::open(&own, &objects);
+    shard.set("key", b"one");
+    shard.upload(RARELY);
+    assert!(std::process::Command::new("cp").arg("-r").args([&own, &copy]).status().unwrap().success());
+    shard.set("key", b"two");
+    shard.upload(RARELY);
+    let (at_ms, expected) = (shard.uploader.progress.complete_ms, shard.mark().1);
+    next_millisecond();
+    let mut older = Shard::open(&copy, &objects);
+    older.set("key", b"six");
+    older.upload(RARELY);
+    assert!(matches!(digests(&objects, &Moment::Newest), Err(PlanError::Forked(_))));
+    older.repair();
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), older.mark().1);
+    assert_eq!(digests(&objects, &Moment::Time(at_ms)).unwrap(), expected);
+}
+
+#[test]
+fn an_older_directory_that_begins_an_epoch_hides_none_of_the_later_moments() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut shard = Shard::open(directory.path(), &objects);
+    shard.change(SlotId::of_key(b"key"), |data| {
+        data.set_now_ms(wall_clock_ms() - 86_400_000);
+        data.mutate(&Mutation::SetInteger { key: b"key"[..].into(), value: 1 });
+    });
+    let yesterday = shard.store.log().end().lsn;
+    shard.set("key", b"today");
+    shard.upload(RARELY);
+    let (today, expected) = shard.mark();
+    shard.fail_over(yesterday);
+    shard.repair();
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.mark().1);
+    assert_eq!(digests(&objects, &today).unwrap(), expected);
+}
+
+#[test]
+fn a_new_master_does_not_call_the_archive_complete_before_it_knows_what_is_committed() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut shard = Shard::open(directory.path(), &objects);
+    shard.push("list");
+    shard.upload(RARELY);
+    shard.push("list");
+    next_millisecond();
+    let at_ms = wall_clock_ms();
+    shard.store.log().positions().set_commit_limit(CommitLimit::Nothing);
+    shard.uploader = Uploader::new(objects.clone());
+    shard.upload(RARELY);
+    assert!(matches!(digests(&objects, &Moment::Time(at_ms)), Err(PlanError::Lacks(_))));
+}
+
+#[test]
+fn an_index_does_not_stand_in_for_log_that_was_lost_or_is_missing() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut shard = Shard::open(directory.path(), &objects);
+    shard.push("list");
+    shard.upload(RARELY);
+    let (kept, at_ms) = (shard.store.log().end().lsn, wall_clock_ms());
+    next_millisecond();
+    shard.set("later", &[0; 1000]);
+    shard.upload(ALWAYS);
+    let piece = names_in(&objects).into_iter().rfind(|name| name.ends_with(".lz4")).unwrap();
+    let bytes = objects.read(&piece, None).unwrap();
+    objects.delete(&piece).unwrap();
+    assert!(digests(&objects, &Moment::Time(at_ms)).unwrap_err().to_string().contains("are missing"));
+    objects.put(&piece, bytes.into()).unwrap();
+    shard.fail_over(kept);
+    shard.upload(RARELY);
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.mark().1);
+}
+
+#[test]
+fn a_shard_that_others_have_seen_go_counts_until_its_own_log_says_so() {
+    let (root, objects) = (tempfile::tempdir().unwrap(), storage());
+    let [mut drained, mut other] =
+        ["drained", "other"].map(|name| Shard::open(&root.path().join(name), &objects));
+    drained.push("list");
+    drained.upload(RARELY);
+    other.upload(RARELY);
+    let name = other.uploader.progress.stretch.unwrap().name(Object::Complete);
+    let mut complete: crate::contents::Complete = crate::contents::read(&*objects, &name).unwrap();
+    complete.at_ms += 10;
+    complete.shards.push((drained.store.shard_id().0, Some(complete.at_ms)));
+    objects.put(&name, crate::contents::encode(&name, &complete)).unwrap();
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), drained.mark().1);
+}
+
+#[test]
+fn a_storage_that_was_another_one_for_a_while_gets_what_it_has_missed() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut shard = Shard::open(directory.path(), &objects);
+    let take_all = || -> Vec<_> {
+        let take = |name: String| {
+            (objects.read(&name, None).unwrap(), objects.delete(&name).map(|()| name).unwrap())
+        };
+        names_in(&objects).into_iter().map(take).collect()
+    };
+    let mut write = || {
+        shard.push("list");
+        shard.upload(RARELY);
+        shard.mark()
+    };
+    let (first, original) = (write(), take_all());
+    let second = write();
+    assert_eq!(digests(&objects, &first.0).unwrap(), first.1, "an empty storage gets all log that there is");
+    take_all();
+    original.into_iter().for_each(|(bytes, name)| objects.put(&name, bytes.into()).unwrap());
+    for (mark, expected) in [write(), second, first] {
+        assert_eq!(digests(&objects, &mark).unwrap(), expected);
+    }
+}
+
+#[test]
+fn a_master_uploads_at_once_when_its_last_slots_have_gone() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut shard = Shard::open(directory.path(), &objects);
+    shard.upload(RARELY);
+    shard.push("list");
+    shard.store.log().sync().unwrap();
+    let role = || Role { cluster: CLUSTER, leads: true, ..Role::default() };
+    while shard.uploader.step(&shard.store, &role, settings(RARELY)).unwrap() {}
+    let catalog = Catalog::read(objects, CLUSTER, &[]).unwrap();
+    assert_eq!(catalog.stretches[0].end(), shard.store.log().end().lsn);
+    assert!(
+        catalog.shards()[&shard.store.shard_id()]
+            .is_some_and(|gone_ms| gone_ms <= catalog.stretches[0].last_ms())
+    );
+}
+
+/// The lengths of the list are those of one shard or the other: never less than both have had.
+#[test]
+fn a_cut_at_any_two_records_of_a_move_neither_loses_nor_doubles_the_slot() {
+    let (root, objects, slot) = (tempfile::tempdir().unwrap(), storage(), SlotId::of_key(b"list"));
+    let [mut from, mut to] = ["from", "to"].map(|name| Shard::open(&root.path().join(name), &objects));
+    // The ends of each log's records, with the length that the list had for clients then.
+    let (mut of_from, mut of_to) = (Vec::new(), vec![(Lsn::ZERO, 0)]);
+    let end = |shard: &Shard| shard.store.log().end().lsn;
+    from.push("list");
+    of_from.push((end(&from), 1));
+    let (leaving, _) = OutgoingSlots::begin(&from.store, to.store.shard_id(), vec![slot]).unwrap();
+    of_from.push((end(&from), 1));
+    let mut coming = IncomingSlots::begin(&to.store, from.store.shard_id(), &[slot], &|_| true).unwrap();
+    of_to.push((end(&to), 0));
+    from.store
+        .send_image(slot, &mut ImageBuilder::default(), &mut |chunk| {
+            coming.take_image(&to.store, &chunk).is_ok()
+        })
+        .unwrap();
+    of_to.push((end(&to), 0));
+    coming.nearly_complete(&to.store, &[]).unwrap();
+    of_to.push((end(&to), 0));
+    let (at, mut bytes) = (end(&from), Vec::new());
+    from.push("list");
+    of_from.push((end(&from), 2));
+    from.store.log().read_records(at, 1, &mut bytes).unwrap();
+    let record = view_checked_record(&bytes, at);
+    coming.take_record(&to.store, slot, record.header.sequence, record.body).unwrap();
+    coming.complete(&to.store, &leaving.close(&from.store).unwrap().1).unwrap();
+    of_to.push((end(&to), 0));
+    coming.open(&to.store);
+    to.push("list");
+    of_to.push((end(&to), 3));
+    leaving.end(&from.store, &|_| true).unwrap();
+    of_from.push((end(&from), 2));
+    finish_old_moves(&to.store, &|_| SlotOwner::ThisShard).unwrap();
+    of_to.push((end(&to), 3));
+    to.change(slot, |data| _ = data.flush_slot(slot));
+    from.upload(RARELY);
+    to.upload(RARELY);
+    let length = |here: Lsn, there: Lsn| {
+        let mark = Moment::Mark(Mark {
+            at_ms: 0,
+            shards: vec![from.place_at(here), to.place_at(there)],
+            backup: None,
+        });
+        match restored(&objects, &mark, &[slot]).unwrap().slots[&slot]
+            .keyspace(DatabaseId::ZERO)
+            .peek(b"list", 0)
+        {
+            Some(ValueRef::List(list)) => list.len(),
+            _ => 0,
+        }
+    };
+    // Before its first note the source is the owner, too. Either is right when the clocks differ that much.
+    for (&(here, had), &(there, has)) in
+        of_from.iter().flat_map(|here| of_to.iter().map(move |there| (here, there)))
+    {
+        let found = length(here, there);
+        assert!(
+            found == had.max(has) || here == of_from[0].0 && found == had,
+            "{found} at {here} and {there}"
+        );
+    }
+    for &(here, _) in &of_from[1..] {
+        assert_eq!(length(here, end(&to)), 0, "what was deleted at the target stays deleted");
+    }
+    let alone = Moment::Mark(Mark { at_ms: 0, shards: vec![to.place_at(of_to[2].0)], backup: None });
+    assert_eq!(restored(&objects, &alone, &[slot]).unwrap().on_their_way, [slot]);
+}
+
+#[test]
+fn damage_is_an_error_that_names_the_object_and_never_a_smaller_result() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut shard = Shard::open(directory.path(), &objects);
+    (0..3).for_each(|_| shard.set("large", &[0; 600_000]));
+    shard.store.checkpoint().unwrap();
+    for round in 0..3 {
+        shard.upload(RARELY);
+        shard.set(&format!("key{round}"), b"value");
+    }
+    shard.upload(RARELY);
+    let (expected, mut noticed) = (shard.mark().1, 0);
+    for name in names_in(&objects) {
+        let sound = objects.read(&name, None).unwrap().to_vec();
+        let flipped = |at: usize| Some([&sound[..at], &[sound[at] ^ 4], &sound[at + 1..]].concat());
+        for wrong in (0..sound.len())
+            .step_by(sound.len() / 12)
+            .map(flipped)
+            .chain([Some(sound[..sound.len() / 2].to_vec()), None])
+        {
+            let is_deleted = wrong.is_none();
+            wrong.map_or_else(|| objects.delete(&name), |bytes| objects.put(&name, bytes)).unwrap();
+            match digests(&objects, &Moment::Newest) {
+                Ok(found) => assert_eq!(found, expected, "{name}"),
+                Err(error) => {
+                    assert!(is_deleted || error.to_string().contains(&name), "{name}: {error}");
+                    noticed += 1;
+                }
+            }
+        }
+        objects.put(&name, sound).unwrap();
+    }
+    assert!(noticed > 50, "{noticed}");
+
+    // A new master uploads what newer moments need.
+    objects.delete(names_in(&objects).iter().find(|name| name.ends_with(".img")).unwrap()).unwrap();
+    shard.uploader = Uploader::new(objects.clone());
+    shard.upload(RARELY);
+    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), expected);
+}
+
+#[test]
+fn old_objects_are_deleted_and_every_moment_since_is_kept() {
+    let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+    let mut shard = Shard::open(directory.path(), &objects);
+    shard.set("written once", b"its image is in the oldest object");
+    let mut moments = Vec::new();
+    for _ in 0..8 {
+        shard.push("list");
+        shard.upload(ALWAYS);
+        next_millisecond();
+        moments.push((wall_clock_ms(), shard.mark()));
+        next_millisecond();
+    }
+    let own = shard.uploader.progress.stretch.unwrap();
+    for (number, (at_ms, _)) in moments.iter().enumerate().skip(2) {
+        let pruned = prune(&*objects, own, at_ms + 61_000, 1000).unwrap();
+        assert!(pruned.deleted > 0);
+        assert!(digests(&objects, &moments[number - 1].1.0).is_err());
+        for (_, (mark, expected)) in &moments[number..] {
+            assert_eq!(digests(&objects, mark).unwrap(), *expected);
+        }
+    }
+    let is_images = |name: &&String| matches!(names::parse(name), Some((_, Object::Images(..))));
+    assert_eq!((names_in(&objects).iter().filter(is_images).count(), names_in(&objects).len()), (2, 4));
+}

@@ -1,0 +1,279 @@
+//! Applies mutations to a keyspace. Commands, replay and replicas all change data here, with three
+//! exceptions:
+//! * the slot applies `SwapDatabases`, because it concerns two keyspaces;
+//! * `Keyspace::detach` takes a value away just before a mutation replaces it, for a copy of the slot;
+//! * a value that is renamed into another slot or database moves by reference (`LockedSlots::move_value`).
+//!
+//! Loading an image fills a keyspace without mutations. Applying is deterministic: the same mutation
+//! on the same contents gives the same contents, whatever their encoding in memory. A mutation that
+//! contradicts the state is an error and changes nothing.
+
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+
+/// What applying a mutation results in.
+mod outcome;
+/// Mutations of streams.
+mod stream;
+
+use crate::keyspace::{Keyspace, expiry_as_logged};
+use crate::mutation::{Bin, Expiry, ListEnd, Mutation};
+use crate::mutations_of;
+use crate::types::entry::{HeaderValue, STRING_MAX};
+use crate::types::sorted_set::Added;
+use crate::types::value_format;
+use crate::types::{Hash, List, Set, SortedSet, StringRef, ValueRef};
+pub use outcome::{Applied, ApplyError};
+
+/// Changes the collection of one type at a key. With `$create` a missing one is created; without, a missing
+/// one stays missing.
+macro_rules! change {
+    ($keys:expr, $key:expr, $type:ident, $create:expr, $what:literal, |$collection:ident| $change:expr) => {
+        $keys.change_value($key, $create, |value| match value {
+            Some(HeaderValue::$type($collection)) => {
+                let applied: Applied = $change;
+                Ok((applied, $collection.is_empty()))
+            }
+            _ => Err(ApplyError::WrongType($what)),
+        })
+    };
+}
+
+/// Applies one mutation.
+///
+/// # Errors
+/// When it contradicts the state. Nothing was changed then, with one exception: a further part of a value
+/// ([`Mutation::RestoreMore`]) that cannot be read.
+pub fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, ApplyError> {
+    match mutation {
+        Mutation::SetString { key, value, expiry } => {
+            check_string(value)?;
+            keys.put_string(key, StringRef::of(value), *expiry);
+            Ok(Applied::ONE)
+        }
+        Mutation::SetInteger { key, value } => {
+            keys.put_string(key, StringRef::Int(*value), Expiry::Keep);
+            Ok(Applied::ONE)
+        }
+        Mutation::SpliceString { key, offset, bytes } => splice(keys, key, *offset, bytes),
+        Mutation::Delete { key, .. } => Ok(Applied::one_if(keys.remove(key))),
+        Mutation::ExpireAt { key, at_ms } => {
+            Ok(Applied::one_if(keys.set_expiry(key, Some(expiry_as_logged(*at_ms)))))
+        }
+        Mutation::Persist { key } => Ok(Applied::one_if(keys.set_expiry(key, None))),
+        Mutation::Rename { from, to } => {
+            if keys.rename(from, to) {
+                Ok(Applied::ONE)
+            } else {
+                Err(ApplyError::Missing("Rename"))
+            }
+        }
+        Mutation::Copy { from, to } => {
+            let mut bytes = Vec::new();
+            let value = keys.peek(from, 0).ok_or(ApplyError::Missing("Copy"))?;
+            value_format::encode(value, &mut bytes);
+            restore(keys, to, &bytes, keys.expiry_ms(from).map_or(Expiry::Clear, Expiry::At))
+        }
+        Mutation::Restore { key, value, expiry } => restore(keys, key, value, *expiry),
+        Mutation::FlushSlot => {
+            let changed = keys.len();
+            keys.clear();
+            Ok(Applied { changed, added: 0 })
+        }
+        Mutation::HashSet { key, pairs } => hash_set(keys, key, pairs),
+        Mutation::HashDelete { key, fields } | Mutation::FieldsExpired { key, fields } => {
+            hash_delete(keys, key, fields)
+        }
+        Mutation::FieldsExpireAt { key, at_ms, fields } => {
+            let expires_at_ms = (*at_ms > 0).then(|| expiry_as_logged(*at_ms));
+            let applied = change!(keys, key, Hash, None, "FieldsExpireAt", |hash| {
+                let changed = fields.iter().filter(|field| hash.set_expiry(field, expires_at_ms)).count();
+                Applied { changed, added: 0 }
+            })?;
+            Ok(applied.unwrap_or_default())
+        }
+        mutations_of!(List) => apply_to_list(keys, mutation),
+        Mutation::SetAdd { key, members } => set_add(keys, key, members),
+        Mutation::SetRemove { key, members } => set_remove(keys, key, members),
+        Mutation::SortedSetAdd { key, entries } => sorted_set_add(keys, key, entries),
+        Mutation::SortedSetRemove { key, members } => sorted_set_remove(keys, key, members),
+        Mutation::RestoreMore { key, value } => {
+            let expires_at_ms = keys.expiry_ms(key);
+            keys.load(key, value, expires_at_ms, true)?;
+            Ok(Applied::ONE)
+        }
+        mutations_of!(Stream) => stream::apply(keys, mutation),
+        // The slot applies these: they concern whole databases, not the keys of one.
+        Mutation::Database { .. } | Mutation::SwapDatabases { .. } => Ok(Applied::NOTHING),
+    }
+}
+
+/// Whether a mutation that replaces a whole value can be applied.
+///
+/// # Errors
+/// With the error of [`apply`].
+pub(crate) fn check_replacement(keys: &Keyspace, mutation: &Mutation<'_>) -> Result<(), ApplyError> {
+    match mutation {
+        Mutation::SetString { value, .. } => check_string(value),
+        Mutation::Rename { from, .. } | Mutation::Copy { from, .. } => {
+            keys.peek(from, 0).map(drop).ok_or(ApplyError::Missing(mutation.name()))
+        }
+        Mutation::Restore { value, .. } => Ok(value_format::decode(value).map(drop)?),
+        Mutation::SetInteger { .. } | Mutation::Delete { .. } => Ok(()),
+        mutations_of!(Expiry, MoreItems, Databases, String, Hash, List, Set, SortedSet, Stream) => Ok(()),
+    }
+}
+
+fn check_string(value: &[u8]) -> Result<(), ApplyError> {
+    if value.len() > STRING_MAX { Err(ApplyError::TooLong("SetString")) } else { Ok(()) }
+}
+
+fn restore(keys: &mut Keyspace, key: &[u8], value: &[u8], expiry: Expiry) -> Result<Applied, ApplyError> {
+    keys.put_value(key, value_format::decode(value)?, expiry);
+    Ok(Applied::ONE)
+}
+
+fn splice(keys: &mut Keyspace, key: &[u8], offset: u64, bytes: &[u8]) -> Result<Applied, ApplyError> {
+    if keys.peek(key, 0).is_some_and(|value| !matches!(value, ValueRef::String(_))) {
+        return Err(ApplyError::WrongType("SpliceString"));
+    }
+    let offset = usize::try_from(offset).ok().filter(|offset| *offset <= STRING_MAX);
+    let offset = offset.filter(|offset| offset + bytes.len() <= STRING_MAX);
+    let offset = offset.ok_or(ApplyError::TooLong("SpliceString"))?;
+    keys.splice_string(key, offset, bytes);
+    Ok(Applied::ONE)
+}
+
+fn hash_set(keys: &mut Keyspace, key: &[u8], pairs: &[(Bin<'_>, Bin<'_>)]) -> Result<Applied, ApplyError> {
+    let create = || HeaderValue::Hash(Hash::default());
+    let applied = change!(keys, key, Hash, Some(create), "HashSet", |hash| {
+        let added = pairs.iter().filter(|(field, value)| hash.set(field, value)).count();
+        Applied { changed: pairs.len(), added }
+    })?;
+    Ok(applied.unwrap_or_default())
+}
+
+fn hash_delete(keys: &mut Keyspace, key: &[u8], fields: &[Bin<'_>]) -> Result<Applied, ApplyError> {
+    let applied = change!(keys, key, Hash, None, "HashDelete", |hash| {
+        Applied { changed: fields.iter().filter(|field| hash.remove(field)).count(), added: 0 }
+    })?;
+    Ok(applied.unwrap_or_default())
+}
+
+fn apply_to_list(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, ApplyError> {
+    const WHAT: &str = "a list mutation";
+    let key = mutation.key().expect("list mutations have a key");
+    let create =
+        matches!(mutation, Mutation::ListPush { .. }).then_some((|| HeaderValue::List(List::default())) as _);
+    let applied = keys.change_value(key, create, |value| {
+        let Some(HeaderValue::List(list)) = value else { return Err(ApplyError::WrongType(WHAT)) };
+        if !fits(mutation, list.len() as u64) {
+            return Err(ApplyError::Index(WHAT));
+        }
+        Ok((change_list(list, mutation), list.is_empty()))
+    })?;
+    applied.ok_or(ApplyError::Missing(WHAT))
+}
+
+/// Whether a list of this length has the elements that the mutation names.
+fn fits(mutation: &Mutation<'_>, length: u64) -> bool {
+    match mutation {
+        Mutation::ListPop { count, .. } => *count <= length,
+        Mutation::ListSet { index, .. } => *index < length,
+        Mutation::ListInsert { index, .. } => *index <= length,
+        Mutation::ListRemove { indexes, .. } => {
+            indexes.is_sorted_by(|a, b| a < b) && indexes.last().is_none_or(|&last| last < length)
+        }
+        Mutation::ListTrim { start, length: kept, .. } => {
+            start.checked_add(*kept).is_some_and(|end| end <= length)
+        }
+        Mutation::ListPush { .. } => true,
+        mutations_of!(
+            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, Set, SortedSet, Stream
+        ) => false,
+    }
+}
+
+fn change_list(list: &mut List, mutation: &Mutation<'_>) -> Applied {
+    let changed = match mutation {
+        Mutation::ListPush { end, values, .. } => {
+            values.iter().for_each(|value| list.push(*end, value));
+            return Applied { changed: values.len(), added: values.len() };
+        }
+        Mutation::ListPop { end, count, .. } => {
+            list.pop(*end, *count as usize);
+            *count as usize
+        }
+        Mutation::ListSet { index, value, .. } => {
+            list.set(*index as usize, value);
+            1
+        }
+        Mutation::ListInsert { index, value, .. } => {
+            list.insert(*index as usize, value);
+            return Applied { changed: 1, added: 1 };
+        }
+        Mutation::ListRemove { indexes, .. } => {
+            list.remove(indexes);
+            indexes.len()
+        }
+        Mutation::ListTrim { start, length, .. } => {
+            let tail = list.len() - (*start + *length) as usize;
+            list.pop(ListEnd::Right, tail);
+            list.pop(ListEnd::Left, *start as usize);
+            tail + *start as usize
+        }
+        mutations_of!(
+            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, Set, SortedSet, Stream
+        ) => unreachable!("only list mutations come here"),
+    };
+    Applied { changed, added: 0 }
+}
+
+fn set_add(keys: &mut Keyspace, key: &[u8], members: &[Bin<'_>]) -> Result<Applied, ApplyError> {
+    let create = || HeaderValue::Set(Set::default());
+    let applied = change!(keys, key, Set, Some(create), "SetAdd", |set| {
+        let added = members.iter().filter(|member| set.add(member)).count();
+        Applied { changed: added, added }
+    })?;
+    Ok(applied.unwrap_or_default())
+}
+
+fn set_remove(keys: &mut Keyspace, key: &[u8], members: &[Bin<'_>]) -> Result<Applied, ApplyError> {
+    let applied = change!(keys, key, Set, None, "SetRemove", |set| {
+        Applied { changed: members.iter().filter(|member| set.remove(member)).count(), added: 0 }
+    })?;
+    Ok(applied.unwrap_or_default())
+}
+
+fn sorted_set_add(
+    keys: &mut Keyspace,
+    key: &[u8],
+    entries: &[(f64, Bin<'_>)],
+) -> Result<Applied, ApplyError> {
+    if entries.iter().any(|(score, _)| score.is_nan()) {
+        return Err(ApplyError::Score("SortedSetAdd"));
+    }
+    let create = || HeaderValue::SortedSet(SortedSet::default());
+    let applied = change!(keys, key, SortedSet, Some(create), "SortedSetAdd", |set| {
+        let mut applied = Applied::NOTHING;
+        for (score, member) in entries {
+            match set.add(member, *score) {
+                Added::New => applied.added += 1,
+                Added::Moved => {}
+                Added::Same => continue,
+            }
+            applied.changed += 1;
+        }
+        applied
+    })?;
+    Ok(applied.unwrap_or_default())
+}
+
+fn sorted_set_remove(keys: &mut Keyspace, key: &[u8], members: &[Bin<'_>]) -> Result<Applied, ApplyError> {
+    let applied = change!(keys, key, SortedSet, None, "SortedSetRemove", |set| {
+        Applied { changed: members.iter().filter(|member| set.remove(member)).count(), added: 0 }
+    })?;
+    Ok(applied.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests;

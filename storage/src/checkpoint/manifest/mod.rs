@@ -1,0 +1,636 @@
+//! The manifest: which image of each slot is the newest, and where it is. It is kept in memory, and for the
+//! next start in the node's small state. A power cut may leave that state stale, broken or missing. The
+//! manifest is then rebuilt from the image files, which describe themselves.
+//!
+//! So nothing relies on the state. An image file is removed only when durable files have newer images of all
+//! its slots. The log is shortened only when the directory's header says how much of it the images cover, and
+//! with that the header gets their [`ImageTally`]. A start decides by this table:
+//!
+//! | small state | image files | meaning and action |
+//! |---|---|---|
+//! | A. opens, matches its stamp, reaches the header's tally | none is newer than the stamp or without a row, and all rows have their bytes | in order |
+//! | B. opens, or is missing | anything else | stale: scan the files |
+//! | C. fails, panics, hangs, or does not match its stamp | | broken: set it aside, scan the files |
+//! | D. B or C | the scan finds less than the state's rows or the header's tally | image files were lost: refuse to start |
+//! | E. B or C | a file cannot be scanned | damaged: refuse to start |
+//!
+//! In rows D and E a node whose shard has other members starts without its images and copies everything
+//! ([`Manifest::open_unusable`]), unless there is no image file at all.
+//!
+//! A state that fails while the node runs (full disk, failed sync) is also set aside, at the next change, and
+//! written anew from memory, because sled does not recover from an error by itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use holdfast_ids::Lsn;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::checkpoint::image_files::{self, ImageFile, ImageFileError, ImageFileWriter};
+use crate::checkpoint::image_format::{ImageError, ImageStamp};
+use crate::data_dir::{DataDir, DataDirError, ImageTally, quarantine_limit};
+use crate::node_state::{ImageOf, ImageRow, ImageRows, NodeState, NodeStateError};
+use crate::platform::files;
+use crate::platform::sabotage::{self, Switch};
+
+/// Why the manifest cannot be opened or changed.
+#[derive(Debug, thiserror::Error)]
+pub enum ManifestError {
+    /// The node's small state failed, even after it was rebuilt.
+    #[error(transparent)]
+    State(#[from] NodeStateError),
+    /// An image file cannot be read or written.
+    #[error(transparent)]
+    File(#[from] ImageFileError),
+    /// Something in the data directory cannot be moved or changed.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// All images were declared void while these were being made.
+    #[error("image file {file} was declared void while it was written; its images are not used")]
+    Voided {
+        /// Number of the image file.
+        file: u64,
+    },
+    /// Image files are missing or truncated, and the log that they replaced was removed.
+    #[error("{what}: image files were removed or cut by something other than holdfast")]
+    ImagesLost {
+        /// Which image is missing.
+        what: String,
+    },
+    /// All image files are missing. That is not taken for a loss: a file system may not be mounted, and the
+    /// node must not fill the disk below it.
+    #[error(
+        "{path} has no image files, but this node has had some; refusing to start without them. Bring the directory back (is its file system \
+         mounted?); or, where another node has the data, move the node's whole directory away, start the node empty and add it as a new \
+         replica. As a last resort `holdfast salvage` says what is lost without them, and lets the node go on with the rest",
+        path = path.display()
+    )]
+    AllImagesLost {
+        /// The directory of the image files.
+        path: PathBuf,
+    },
+    /// Both the manifest and an image file are damaged.
+    #[error(
+        "the manifest of checkpoint images has to be rebuilt, but {source}; without this file it is unknown which slots are \
+         incomplete. Restore it from a backup; or, where another node has the data, move the node's whole directory away, start the node empty \
+         and add it as a new replica"
+    )]
+    Rebuild {
+        /// The fault in the image file.
+        source: ImageFileError,
+    },
+}
+
+/// How much of an image file is in use.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FileUsage {
+    /// The file's length in bytes.
+    pub length: u64,
+    /// Bytes of the images that are still the newest of their slots.
+    pub live: u64,
+}
+
+/// The open manifest.
+pub struct Manifest {
+    dir: Arc<DataDir>,
+    directory: PathBuf,
+    state: Mutex<Arc<NodeState>>,
+    current: Mutex<Current>,
+    next_file: AtomicU64,
+}
+
+struct Current {
+    rows: ImageRows,
+    images_from: u64,
+}
+
+impl Manifest {
+    /// Opens the manifest of a data directory, checks it against the image files, and rebuilds it when they
+    /// differ.
+    ///
+    /// # Errors
+    /// When image files are damaged or missing, or the small state fails even after it was rebuilt.
+    pub fn open(dir: Arc<DataDir>) -> Result<Self, ManifestError> {
+        Self::open_with(dir, false)
+    }
+
+    /// As [`Self::open`], but image files may be missing or cut. Their images cannot be loaded. If the
+    /// small state does not say which these were, [`Self::check_tally`] fails.
+    ///
+    /// # Errors
+    /// When a file cannot be scanned and the small state is of no use either.
+    pub fn open_despite_losses(dir: Arc<DataDir>) -> Result<Self, ManifestError> {
+        Self::open_with(dir, true)
+    }
+
+    fn open_with(dir: Arc<DataDir>, may_lack_images: bool) -> Result<Self, ManifestError> {
+        let directory = dir.images();
+        let images_from = dir.identity().images_from;
+        let mut found = image_files::list(&directory, true)?;
+        remove_void(&directory, &mut found, images_from)?;
+        // A process that died before it could sync the directory may have left names that are not durable.
+        // Rows must not refer to such files.
+        files::sync_directory(&directory).map_err(image_files::io_error("sync", &directory))?;
+
+        let (state, known) = open_or_replace_state(&dir)?;
+        let rebuilt = rebuild_if_stale(&dir, &known, &found, may_lack_images)?;
+        let (state, rows) = match rebuilt {
+            Some(rows) => (store_all(&dir, state, &rows)?, rows),
+            None => (state, known),
+        };
+        let next_file = images_from.max(rows.newest_file + 1);
+        let manifest = Self {
+            dir,
+            directory,
+            state: Mutex::new(Arc::new(state)),
+            current: Mutex::new(Current { rows, images_from }),
+            next_file: AtomicU64::new(next_file),
+        };
+        manifest.remove_unused(&found)?;
+        Ok(manifest)
+    }
+
+    /// As [`Self::open`], for a directory whose images are all void, because the copy of which they are a
+    /// part was not finished. It does not matter whether they can be read, or are there at all.
+    ///
+    /// # Errors
+    /// When the directory cannot be changed, or the small state fails even after it was rebuilt.
+    pub fn open_void(dir: Arc<DataDir>) -> Result<Self, ManifestError> {
+        let newest_known = match NodeState::open(&dir.state()) {
+            Ok((_, rows)) => rows.newest_file,
+            // [`Self::open`] finds this, too, and builds the state anew.
+            Err(_) => 0,
+        };
+        let found = image_files::list(&dir.images(), false)?;
+        let newest = found.last_key_value().map_or(0, |(&newest, _)| newest);
+        dir.void_images_below(newest.max(newest_known) + 1)?;
+        Self::open(dir)
+    }
+
+    /// As [`Self::open`], for images that cannot all be read, and that a copy of a master's data will
+    /// replace. Whatever is wrong with them, no file of them is changed before [`Self::void_all`]: until
+    /// then, the next start finds the same.
+    ///
+    /// # Errors
+    /// When the directory cannot be read, or the small state fails even after it was rebuilt.
+    pub fn open_unusable(dir: Arc<DataDir>) -> Result<Self, ManifestError> {
+        let (directory, images_from) = (dir.images(), dir.identity().images_from);
+        let (state, known) = open_or_replace_state(&dir)?;
+        let found = image_files::list(&directory, false)?;
+        // Images that are only outdated may be loaded after all, so their rows must not be stale.
+        let (state, rows) = match rebuild_if_stale(&dir, &known, &found, false) {
+            Ok(Some(rows)) => (store_all(&dir, state, &rows)?, rows),
+            Ok(None) | Err(_) => (state, known),
+        };
+        let newest = found.last_key_value().map_or(0, |(&newest, _)| newest).max(rows.newest_file);
+        let next_file = AtomicU64::new(images_from.max(newest + 1));
+        let (state, current) = (Mutex::new(Arc::new(state)), Mutex::new(Current { rows, images_from }));
+        Ok(Self { dir, directory, state, current, next_file })
+    }
+
+    /// A copy of all rows, as of now.
+    pub fn rows(&self) -> ImageRows {
+        self.current.lock().rows.clone()
+    }
+
+    /// The newest image of this slot, or of this other content.
+    pub fn row(&self, of: ImageOf) -> Option<ImageRow> {
+        self.current.lock().rows.rows.get(&of).copied()
+    }
+
+    /// Whether a newest image is in the file with this number.
+    pub fn needs_file(&self, number: u64) -> bool {
+        self.current.lock().rows.rows.values().any(|row| row.file == number)
+    }
+
+    /// Bytes that the newest images of all slots take on the disk.
+    pub fn image_bytes(&self) -> u64 {
+        self.current.lock().rows.rows.values().map(|row| row.length).sum()
+    }
+
+    /// The images cover every record of the log below this LSN: replay may begin here.
+    pub fn covered_lsn(&self) -> Lsn {
+        self.dir.identity().covered_lsn
+    }
+
+    /// Notes durably that the images cover every record of the log below `lsn`, after a pass or a full copy
+    /// (`receive.rs`). The log below may be removed afterwards.
+    ///
+    /// # Errors
+    /// When it cannot be noted durably; the log must be kept then.
+    pub fn raise_covered_lsn(&self, lsn: Lsn) -> Result<(), ManifestError> {
+        let current = self.current.lock();
+        Ok(self.dir.raise_covered_lsn(lsn, tally_of(&current.rows))?)
+    }
+
+    /// Notes the tally of the images in the directory's header, so that the loss of any of their files shows
+    /// without the small state.
+    ///
+    /// # Errors
+    /// When it cannot be noted durably.
+    pub fn note_tally(&self) -> Result<(), ManifestError> {
+        self.raise_covered_lsn(Lsn::ZERO)
+    }
+
+    /// Checks that the rows are not older than the directory's header. They can be after
+    /// [`Self::open_despite_losses`] and [`Self::open_unusable`].
+    ///
+    /// # Errors
+    /// When images are lost, and it is unknown which.
+    pub fn check_tally(&self) -> Result<(), ManifestError> {
+        match shortfall(&self.dir, &self.current.lock().rows) {
+            Some(what) => Err(ManifestError::ImagesLost { what }),
+            None => Ok(()),
+        }
+    }
+
+    /// The data directory of this manifest.
+    pub fn data_dir(&self) -> &Arc<DataDir> {
+        &self.dir
+    }
+
+    /// The directory of the image files.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Creates an image file, with a number that no file had before.
+    ///
+    /// # Errors
+    /// When the file cannot be created.
+    pub fn create_file(&self) -> Result<ImageFileWriter, ImageFileError> {
+        let number = self.next_file.fetch_add(1, Ordering::Relaxed);
+        ImageFileWriter::create(&self.directory, number, self.dir.identity().node)
+    }
+
+    /// Replaces rows by those of published files. Then removes files that no row needs any more.
+    /// `newest_file` is the highest number of the files that were published for these rows.
+    ///
+    /// # Errors
+    /// When the small state fails. The manifest in memory is unchanged then.
+    pub fn commit(&self, changes: &[(ImageOf, ImageRow)], newest_file: u64) -> Result<(), ManifestError> {
+        let current = self.current.lock();
+        self.commit_locked(current, changes, newest_file)
+    }
+
+    /// As [`Self::commit`], for images that were moved from the places in `was` to those in `moved`, in file
+    /// `newest_file`. `moved` may have fewer rows than `was`. A row that has changed since then stays as it
+    /// is.
+    ///
+    /// # Errors
+    /// As [`Self::commit`].
+    pub fn commit_moved(
+        &self,
+        was: &[(ImageOf, ImageRow)],
+        moved: &[(ImageOf, ImageRow)],
+        newest_file: u64,
+    ) -> Result<(), ManifestError> {
+        let current = self.current.lock();
+        let mut changes = moved.to_vec();
+        let unchanged: BTreeSet<ImageOf> = was
+            .iter()
+            .filter(|(of, row)| current.rows.rows.get(of) == Some(row))
+            .map(|(of, _)| *of)
+            .collect();
+        changes.retain(|(of, _)| unchanged.contains(of));
+        if changes.is_empty() {
+            self.remove(newest_file);
+        }
+        self.commit_locked(current, &changes, newest_file)
+    }
+
+    fn commit_locked(
+        &self,
+        mut current: MutexGuard<'_, Current>,
+        changes: &[(ImageOf, ImageRow)],
+        newest_file: u64,
+    ) -> Result<(), ManifestError> {
+        if let Some((_, row)) = changes.iter().find(|(_, row)| row.file < current.images_from) {
+            self.remove(row.file);
+            return Err(ManifestError::Voided { file: row.file });
+        }
+        let state = self.working_state(&current.rows)?;
+        let was = files_of(&current.rows);
+        // Changed in place, because a copy of all rows takes megabytes.
+        let undo = Undo::change(&mut current.rows, changes, newest_file);
+        if let Err(error) = state.put_images(&current.rows, changes.iter().map(|(of, _)| *of)) {
+            undo.revert(&mut current.rows);
+            return Err(error.into());
+        }
+        let is = files_of(&current.rows);
+        drop(current);
+        for &number in was.difference(&is) {
+            self.remove(number);
+        }
+        Ok(())
+    }
+
+    /// Makes all images void, durably, before a full copy, or when the node joins another shard. After a
+    /// crash at any point either all images are void or none.
+    ///
+    /// # Errors
+    /// When this cannot be made durable.
+    pub fn void_all(&self) -> Result<(), ManifestError> {
+        let mut current = self.current.lock();
+        let first = self.next_file.fetch_add(1, Ordering::Relaxed) + 1;
+        self.dir.void_images_below(first)?;
+        current.images_from = first;
+        let generation = current.rows.generation + 1;
+        let after = ImageRows { rows: BTreeMap::new(), newest_file: first - 1, generation };
+        self.working_state(&current.rows)?.put_images(&after, current.rows.rows.keys().copied())?;
+        current.rows = after;
+        drop(current);
+        // Also files that no row names: damaged ones may have been in the way of finding their rows.
+        match image_files::list(&self.directory, false) {
+            Ok(found) => found.range(..first).for_each(|(number, _)| self.remove(*number)),
+            Err(error) => tracing::warn!(%error, "image files that are not needed stay until the next start"),
+        }
+        Ok(())
+    }
+
+    /// The node's small state. One that has failed (full disk, failed sync) is set aside and replaced by a
+    /// new one with the same `rows`, because sled does not recover from a failure by itself, and because it
+    /// is unknown what it has really synced.
+    fn working_state(&self, rows: &ImageRows) -> Result<Arc<NodeState>, ManifestError> {
+        let mut state = self.state.lock();
+        let Some(failure) = state.failure() else { return Ok(state.clone()) };
+        *state = Arc::new(replace_state(&self.dir, &failure, rows)?);
+        Ok(state.clone())
+    }
+
+    /// How much is in use of each image file to which rows point.
+    ///
+    /// # Errors
+    /// When the directory cannot be read.
+    pub fn usage(&self) -> Result<BTreeMap<u64, FileUsage>, ImageFileError> {
+        let lengths = image_files::list(&self.directory, false)?;
+        let mut usage = BTreeMap::new();
+        for row in self.current.lock().rows.rows.values() {
+            if let Some(&length) = lengths.get(&row.file) {
+                usage.entry(row.file).or_insert(FileUsage { length, live: 0 }).live += row.length;
+            }
+        }
+        Ok(usage)
+    }
+
+    /// Removes an image file. A failure is only logged: the file costs nothing but its space, and the next
+    /// start tries again.
+    fn remove(&self, number: u64) {
+        let path = image_files::path_of(&self.directory, number);
+        if let Err(error) = files::remove_file(&path)
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
+            tracing::warn!(
+                "the file {} is not needed and could not be removed: {error}; the next start removes it",
+                path.display()
+            );
+        }
+    }
+
+    fn remove_unused(&self, found: &BTreeMap<u64, u64>) -> Result<(), ImageFileError> {
+        let used = files_of(&self.current.lock().rows);
+        for number in found.keys().filter(|number| !used.contains(number)) {
+            let path = image_files::path_of(&self.directory, *number);
+            files::remove_file(&path).map_err(image_files::io_error("remove", &path))?;
+        }
+        Ok(())
+    }
+}
+
+/// Reverts a change of rows that could not be written.
+struct Undo {
+    rows: Vec<(ImageOf, Option<ImageRow>)>,
+    newest_file: u64,
+    generation: u64,
+}
+
+impl Undo {
+    fn change(rows: &mut ImageRows, changes: &[(ImageOf, ImageRow)], newest_file: u64) -> Self {
+        let replaced = if rows.rows.is_empty() {
+            // Built in one step, because single insertions in order would leave the tree's nodes half empty.
+            rows.rows = changes.iter().copied().collect();
+            changes.iter().map(|&(of, _)| (of, None)).collect()
+        } else {
+            changes.iter().map(|&(of, row)| (of, rows.rows.insert(of, row))).collect()
+        };
+        let undo = Self { rows: replaced, newest_file: rows.newest_file, generation: rows.generation };
+        rows.newest_file = rows.newest_file.max(newest_file);
+        rows.generation += 1;
+        undo
+    }
+
+    fn revert(self, rows: &mut ImageRows) {
+        // In reverse order, because a row may have been changed twice.
+        for (of, row) in self.rows.into_iter().rev() {
+            match row {
+                Some(row) => rows.rows.insert(of, row),
+                None => rows.rows.remove(&of),
+            };
+        }
+        (rows.newest_file, rows.generation) = (self.newest_file, self.generation);
+    }
+}
+
+fn files_of(rows: &ImageRows) -> BTreeSet<u64> {
+    rows.rows.values().map(|row| row.file).collect()
+}
+
+/// Removes the files that the directory's header declares void, before they are read.
+fn remove_void(
+    directory: &Path,
+    found: &mut BTreeMap<u64, u64>,
+    images_from: u64,
+) -> Result<(), ImageFileError> {
+    let valid = found.split_off(&images_from);
+    for (number, _) in std::mem::replace(found, valid) {
+        let path = image_files::path_of(directory, number);
+        files::remove_file(&path).map_err(image_files::io_error("remove", &path))?;
+    }
+    Ok(())
+}
+
+/// Opens the small state. One that is broken is replaced by an empty one.
+fn open_or_replace_state(dir: &DataDir) -> Result<(NodeState, ImageRows), ManifestError> {
+    open_state(dir).or_else(|failure| {
+        let rows = ImageRows::default();
+        Ok((replace_state(dir, &failure, &rows)?, rows))
+    })
+}
+
+fn open_state(dir: &DataDir) -> Result<(NodeState, ImageRows), NodeStateError> {
+    let (state, mut rows) = NodeState::open(&dir.state())?;
+    let images_from = dir.identity().images_from;
+    let void: Vec<ImageOf> =
+        rows.rows.iter().filter(|(_, row)| row.file < images_from).map(|(of, _)| *of).collect();
+    if !void.is_empty() {
+        // The state is from before [`Manifest::void_all`].
+        rows.rows.retain(|_, row| row.file >= images_from);
+        rows.generation += 1;
+        state.put_images(&rows, void)?;
+    }
+    Ok((state, rows))
+}
+
+/// Writes all `rows`. A state that a power cut has damaged may open, and fail only now; it is replaced then.
+fn store_all(dir: &DataDir, state: NodeState, rows: &ImageRows) -> Result<NodeState, ManifestError> {
+    match state.put_images(rows, rows.rows.keys().copied()) {
+        Ok(()) => Ok(state),
+        Err(failure) => replace_state(dir, &failure, rows),
+    }
+}
+
+/// Sets the small state aside, and makes a new one with these `rows`.
+fn replace_state(
+    dir: &DataDir,
+    failure: &NodeStateError,
+    rows: &ImageRows,
+) -> Result<NodeState, ManifestError> {
+    let aside = set_state_aside(dir)?;
+    let (state, _) = NodeState::open(&dir.state())?;
+    state.put_images(rows, rows.rows.keys().copied())?;
+    tracing::warn!(
+        reason = %failure,
+        set_aside = aside.map(|path| path.display().to_string()),
+        "the node's small state is broken; it is only an index, and is set aside and built anew"
+    );
+    Ok(state)
+}
+
+fn set_state_aside(dir: &DataDir) -> Result<Option<PathBuf>, ManifestError> {
+    let exists =
+        files::exists(&dir.state()).map_err(|error| image_files::io_error("look at", &dir.state())(error))?;
+    if !exists {
+        return Ok(None);
+    }
+    const BROKEN: &str = "state.broken";
+    const BROKEN_BYTES: u64 = 64 << 20;
+    let aside = dir.set_aside(&dir.state(), BROKEN)?;
+    // The state has nothing that the image files do not have, and on a full disk every attempt sets another
+    // one aside.
+    if let Err(error) = quarantine_limit::keep_within(&dir.set_aside_dir(), BROKEN, BROKEN_BYTES) {
+        tracing::warn!(%error, "older states that were set aside could not be removed");
+    }
+    Ok(Some(aside))
+}
+
+fn tally_of(rows: &ImageRows) -> ImageTally {
+    let file_sum = rows.rows.values().fold(0, |sum: u64, row| sum.saturating_add(row.file));
+    ImageTally { slots: u16::try_from(rows.rows.len()).unwrap_or(u16::MAX), file_sum }
+}
+
+/// Describes how these rows fall short of the tally in the directory's header; `None` when they reach it.
+fn shortfall(dir: &DataDir, rows: &ImageRows) -> Option<String> {
+    let (found, noted, path) = (tally_of(rows), dir.identity().images, dir.images());
+    (!found.reaches(noted)).then(|| match found.slots < noted.slots {
+        true => format!("{} of {} slots have an image in {}", found.slots, noted.slots, path.display()),
+        false => format!("some slots have only older images in {} than they had", path.display()),
+    })
+}
+
+/// Checks the `known` rows of the small state against the directory's header and the image files (`found`:
+/// number → length). Returns the rows that the files give; `None` when the known ones stay.
+fn rebuild_if_stale(
+    dir: &DataDir,
+    known: &ImageRows,
+    found: &BTreeMap<u64, u64>,
+    may_lack_images: bool,
+) -> Result<Option<ImageRows>, ManifestError> {
+    let directory = dir.images();
+    let refuse = |what| if may_lack_images { Ok(()) } else { Err(lost(&directory, found, what)) };
+    let newest = found.last_key_value().map_or(0, |(&newest, _)| newest);
+    // The rows of one file are written in portions, so a stale state may know the newest file.
+    let seems_current = newest <= known.newest_file
+        && (shortfall(dir, known).is_none() || sabotage::is_on(Switch::StaleIndexTrusted));
+    // An image that is missing need not be lost: a newer one, which the state lacks, may have replaced it.
+    let missing = missing_image(known, found);
+    // The start removes the files that no row names. That is never done on the word of the state alone,
+    // which may be another node's.
+    let used = files_of(known);
+    if seems_current && missing.is_none() && found.keys().all(|number| used.contains(number)) {
+        return Ok(None);
+    }
+    let mut rows = match (scan(&directory, dir.identity().images_from), missing) {
+        (Ok(rows), _) => rows,
+        (Err(_), Some(what)) if seems_current => return refuse(what).map(|()| None),
+        (Err(_), None) if seems_current => return Ok(None),
+        (Err(source), _) => return Err(ManifestError::Rebuild { source }),
+    };
+    for (of, row) in &known.rows {
+        if rows.rows.get(of).is_none_or(|found| found.freshness() < row.freshness()) {
+            refuse(format!("the newest image of {of}, which was in image file {}, is missing", row.file))?;
+            rows.rows.insert(*of, *row);
+        }
+    }
+    shortfall(dir, &rows).map_or(Ok(()), refuse)?;
+    rows.newest_file = rows.newest_file.max(known.newest_file);
+    rows.generation = known.generation + 1;
+    tracing::info!(
+        newest_file = newest,
+        newest_known = known.newest_file,
+        images = rows.rows.len(),
+        "the manifest was behind the image files, as a crash or a power cut leaves it, and was brought up to date from them"
+    );
+    Ok(Some(rows))
+}
+
+/// The error for missing images: with no image file left (`found`: number → length), the directory itself may
+/// be missing.
+fn lost(directory: &Path, found: &BTreeMap<u64, u64>, what: String) -> ManifestError {
+    match found.is_empty() {
+        true => ManifestError::AllImagesLost { path: directory.to_owned() },
+        false => ManifestError::ImagesLost { what },
+    }
+}
+
+/// Describes a row whose bytes are missing in the image files (`found`: number → length); `None` when there
+/// is no such row.
+fn missing_image(rows: &ImageRows, found: &BTreeMap<u64, u64>) -> Option<String> {
+    rows.rows.iter().find_map(|(of, row)| match found.get(&row.file) {
+        Some(&length) if row.offset.checked_add(row.length).is_some_and(|end| end <= length) => None,
+        Some(length) => Some(format!(
+            "the newest image of {of} should be at offset {} of image file {}, which ends at {length}",
+            row.offset, row.file
+        )),
+        None => {
+            Some(format!("the newest image of {of} should be in image file {}, which is missing", row.file))
+        }
+    })
+}
+
+/// Finds the newest image of each slot in the files of `directory` with a number from `images_from` on,
+/// without using a manifest.
+///
+/// # Errors
+/// When a file cannot be read completely, or the images are not all of one shard.
+pub fn scan(directory: &Path, images_from: u64) -> Result<ImageRows, ImageFileError> {
+    let mut newest: BTreeMap<ImageOf, (ImageStamp, ImageRow)> = BTreeMap::new();
+    let mut newest_file = images_from.saturating_sub(1);
+    let mut shard = None;
+    for &number in image_files::list(directory, false)?.range(images_from..).map(|(number, _)| number) {
+        newest_file = newest_file.max(number);
+        let file = ImageFile::open(directory, number)?;
+        let mut foreign_at = None;
+        file.scan(|stamp, row| {
+            if *shard.get_or_insert(stamp.shard) != stamp.shard {
+                foreign_at = foreign_at.or(Some(row.offset));
+            }
+            let known = newest.entry(stamp.of()).or_insert((*stamp, row));
+            // A copy that was moved to another file is as fresh as its original. The copy is in the later
+            // file, and is taken.
+            if stamp.freshness() >= known.0.freshness() {
+                *known = (*stamp, row);
+            }
+        })?;
+        if let Some(offset) = foreign_at {
+            let what = "the images before it are of another shard, so image files of two nodes were mixed";
+            return Err(file.damaged(offset, None, ImageError::Order(what)));
+        }
+    }
+    let rows = newest.into_iter().map(|(of, (_, row))| (of, row)).collect();
+    Ok(ImageRows { rows, newest_file, generation: 1 })
+}
+
+#[cfg(test)]
+mod tests;

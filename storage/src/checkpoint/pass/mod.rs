@@ -1,0 +1,424 @@
+//! The checkpoint pass: stores an image of each dirty slot, and finds out up to where the images cover the
+//! log.
+//!
+//! The order on disk, for each image file, is: written and synced → log durable and committed as far as any
+//! image in it reaches → final name → manifest durable. After the last file the covered LSN is raised,
+//! durably, in the directory's header. Only then may the caller remove the log below it.
+//!
+//! **What is covered.** Let H be the end of the log that was applied to the slots when the pass began. There
+//! are three kinds of slots. A slot that was clean at that moment has all its records below H in an older
+//! image. A slot that was dirty at that moment is imaged later by this pass, so the image has all its records
+//! below H. A slot that became dirty since then lacks only records at or above H. So every record below H is
+//! in an image. H becomes the covered LSN once the log is durable and committed up to H; otherwise a
+//! truncation of the log could remove records that count as covered. The covered LSN never decreases; a
+//! failed pass leaves it unchanged.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use holdfast_ids::{Lsn, SlotId};
+
+use crate::checkpoint::image_files::{ImageFileError, ImageFileWriter};
+use crate::checkpoint::image_format::{Compression, ImageBuilder};
+use crate::checkpoint::manifest::{Manifest, ManifestError};
+use crate::checkpoint::pace::{Pace, PassRate, PassThrottle};
+use crate::checkpoint::rewrite;
+use crate::node_state::{ImageOf, ImageRow};
+use crate::platform::clock;
+use crate::platform::sabotage::{self, Switch};
+
+/// Compresses and stores the part of an unfinished image that exists so far, so that no image is in memory as
+/// a whole.
+pub type StoreChunks<'s> = &'s mut dyn FnMut(&mut ImageBuilder) -> Result<(), ImageFileError>;
+
+/// Provides the images for a pass. Implemented by the owner of slots and log.
+pub trait SlotSource {
+    /// End of the log as far as it was applied to the slots: the slots have every record that ends at or
+    /// below this LSN.
+    fn applied_lsn(&self) -> Lsn;
+
+    /// How many bytes were added to the log since it ended at `since`, and the most that may be added while a
+    /// pass runs. When the log grows faster, the pass does not give way to commands.
+    fn log_growth(&self, _since: Lsn) -> (u64, u64) {
+        (0, u64::MAX)
+    }
+
+    /// The slots with records that no image covers, in the order in which they get images. Called once, after
+    /// [`Self::applied_lsn`].
+    fn dirty_slots(&self) -> Vec<SlotId>;
+
+    /// On a full disk: the bytes of images after which the log that they cover is released, before the pass
+    /// ends.
+    fn stage_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// Up to where all records are in images, except for those after the end of the log when the pass began,
+    /// while these slots still wait for their images.
+    fn covered_without(&self, _missing: &[SlotId]) -> Lsn {
+        Lsn::ZERO
+    }
+
+    /// Is called during the pass when every record below `covered` is in an image, durably.
+    fn on_covered(&self, _covered: Lsn) {}
+
+    /// Begins the slot's image and pushes its keys as of that moment, under the slot's lock. A large slot is
+    /// copied in steps that each hold the lock for a short time, with a call of `store` between them. The
+    /// stamp's LSN is the end of the slot's newest record, or of the group to which that record belongs. The
+    /// image may be begun several times; the last one counts.
+    ///
+    /// # Errors
+    /// When `store` fails.
+    fn copy_slot(
+        &self,
+        slot: SlotId,
+        image: &mut ImageBuilder,
+        store: StoreChunks<'_>,
+    ) -> Result<(), ImageFileError>;
+
+    /// Checks that the disk has space for more images; called before each image.
+    ///
+    /// # Errors
+    /// When there is no space to spare, because the log needs the rest; with the reason.
+    fn has_disk_space(&self) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Waits until the log is durable and committed up to `lsn`.
+    ///
+    /// # Errors
+    /// When that will not happen. The pass ends then; images that it stored before stay valid.
+    fn wait_until_safe(&self, lsn: Lsn) -> Result<(), String>;
+
+    /// Is called when the slot's image is durable.
+    fn on_imaged(&self, slot: SlotId, row: &ImageRow);
+}
+
+/// Settings of a pass.
+#[derive(Clone, Copy, Debug)]
+pub struct PassSettings {
+    /// Size in bytes from which on a file gets no further image.
+    pub file_size: u64,
+    /// Whether images are compressed.
+    pub compression: Compression,
+}
+
+impl Default for PassSettings {
+    fn default() -> Self {
+        Self { file_size: 256 << 20, compression: Compression::Lz4 }
+    }
+}
+
+/// Why a pass ended early. The log must be kept then; the next pass begins with the slots that are still
+/// dirty.
+#[derive(Debug, thiserror::Error)]
+pub enum PassError {
+    /// Another pass is running.
+    #[error("a checkpoint is in progress already")]
+    Running,
+    /// A copy of the master's data is not complete.
+    #[error("no checkpoint: the data are being copied from the master")]
+    Incomplete,
+    /// An image file could not be written.
+    #[error(transparent)]
+    File(#[from] ImageFileError),
+    /// The disk has no space to spare.
+    #[error("no room for images: {0}")]
+    NoDiskSpace(String),
+    /// The manifest could not be made durable.
+    #[error(transparent)]
+    Manifest(#[from] ManifestError),
+    /// The log will not become durable and committed as far as the images reach.
+    #[error("checkpoint given up: the log up to LSN {lsn} is not safe: {reason}")]
+    LogNotSafe {
+        /// Up to where the log has to be safe.
+        lsn: Lsn,
+        /// Why it will not be.
+        reason: String,
+    },
+    /// The shard elects a master, or has a new one. Nothing is wrong with this node.
+    #[error("checkpoint given up: the shard's master changes")]
+    MasterChanges,
+}
+
+/// The result of a pass.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct PassReport {
+    /// Every record of the log below this LSN is in an image, so the log below may be removed.
+    pub covered_lsn: Lsn,
+    /// Number of slots that were imaged.
+    pub slots: u64,
+    /// Number of keys in these images.
+    pub keys: u64,
+    /// Bytes of these images.
+    pub bytes: u64,
+    /// Number of files with these images.
+    pub files: u64,
+    /// Number of mostly dead files whose images were moved to other files.
+    pub rewritten_files: u64,
+    /// Duration of the pass.
+    pub took_ms: u64,
+}
+
+/// Figures for INFO. Each is correct by itself, but they may be from different moments.
+#[derive(Default, Debug)]
+pub struct PassProgress {
+    running: AtomicBool,
+    slots_total: AtomicU64,
+    slots_done: AtomicU64,
+    bytes_written: AtomicU64,
+    passes_done: AtomicU64,
+    passes_failed: AtomicU64,
+    last_took_ms: AtomicU64,
+    /// When the running or newest pass began, on the monotonic clock.
+    began_ms: AtomicU64,
+}
+
+impl PassProgress {
+    /// Whether a pass is running.
+    pub fn is_running(&self) -> bool {
+        self.running.load(Ordering::Relaxed)
+    }
+
+    /// For how long the running pass has run.
+    pub fn running_ms(&self) -> Option<u64> {
+        self.is_running().then(|| clock::monotonic_ms().saturating_sub(self.began_ms.load(Ordering::Relaxed)))
+    }
+
+    /// Number of slots that the running or newest pass has to image, and number of those it has imaged.
+    pub fn slots(&self) -> (u64, u64) {
+        (self.slots_total.load(Ordering::Relaxed), self.slots_done.load(Ordering::Relaxed))
+    }
+
+    /// Bytes that the running or newest pass has written.
+    pub fn bytes_written(&self) -> u64 {
+        self.bytes_written.load(Ordering::Relaxed)
+    }
+
+    /// Number of passes since the start that succeeded, and that failed.
+    pub fn passes(&self) -> (u64, u64) {
+        (self.passes_done.load(Ordering::Relaxed), self.passes_failed.load(Ordering::Relaxed))
+    }
+
+    /// Duration of the newest pass in milliseconds.
+    pub fn last_took_ms(&self) -> u64 {
+        self.last_took_ms.load(Ordering::Relaxed)
+    }
+}
+
+/// Runs passes over a manifest, one at a time.
+pub struct Checkpointer {
+    manifest: Arc<Manifest>,
+    settings: PassSettings,
+    progress: PassProgress,
+    pace: Pace,
+}
+
+/// Marks the pass as ended when it is dropped, so that another one may start.
+struct Running<'a>(&'a PassProgress);
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        self.0.running.store(false, Ordering::Release);
+    }
+}
+
+impl Checkpointer {
+    /// A checkpointer that adds its images to `manifest`.
+    pub fn new(manifest: Arc<Manifest>, settings: PassSettings) -> Self {
+        Self { manifest, settings, progress: PassProgress::default(), pace: Pace::default() }
+    }
+
+    /// The manifest to which it adds the images.
+    pub fn manifest(&self) -> &Arc<Manifest> {
+        &self.manifest
+    }
+
+    /// Size in bytes from which on a file gets no further image.
+    pub(crate) fn file_size(&self) -> u64 {
+        self.settings.file_size
+    }
+
+    /// The pace of its passes.
+    pub fn pace(&self) -> &Pace {
+        &self.pace
+    }
+
+    /// Figures of the running or newest pass.
+    pub fn progress(&self) -> &PassProgress {
+        &self.progress
+    }
+
+    /// Stores an image of every slot that is dirty now, then rewrites files of which little is still in use.
+    /// This may take long: call it on a thread of its own.
+    ///
+    /// # Errors
+    /// When a pass is running already, or the images, the manifest or the log cannot be made durable. No log
+    /// may be removed then.
+    pub fn run(&self, source: &impl SlotSource) -> Result<PassReport, PassError> {
+        if self.progress.running.swap(true, Ordering::Acquire) {
+            return Err(PassError::Running);
+        }
+        let running = Running(&self.progress);
+        let began = clock::monotonic_ms();
+        self.progress.began_ms.store(began, Ordering::Relaxed);
+        let outcome = self.pass(source);
+        let took_ms = clock::monotonic_ms().saturating_sub(began);
+        self.progress.last_took_ms.store(took_ms, Ordering::Relaxed);
+        match &outcome {
+            Ok(_) => &self.progress.passes_done,
+            Err(_) => &self.progress.passes_failed,
+        }
+        .fetch_add(1, Ordering::Relaxed);
+        drop(running);
+        outcome.map(|report| PassReport { took_ms, ..report })
+    }
+
+    fn pass(&self, source: &impl SlotSource) -> Result<PassReport, PassError> {
+        let horizon = source.applied_lsn();
+        // Checked before anything is written: if the log does not become safe, the images are useless.
+        wait(source, horizon)?;
+        let dirty = source.dirty_slots();
+        let progress = &self.progress;
+        progress.slots_total.store(dirty.len() as u64, Ordering::Relaxed);
+        progress.slots_done.store(0, Ordering::Relaxed);
+        progress.bytes_written.store(0, Ordering::Relaxed);
+
+        let mut report = PassReport::default();
+        let mut builder = ImageBuilder::new(self.settings.compression);
+        let mut open: Option<OpenFile> = None;
+        let mut throttle = PassThrottle::new(&self.pace);
+        let rate = |slots: u64| {
+            let (log_growth, log_growth_max) = source.log_growth(horizon);
+            PassRate { slots: (slots, progress.slots().0), log_growth, log_growth_max }
+        };
+        let stage_bytes = source.stage_bytes();
+        let file_size = stage_bytes.unwrap_or(u64::MAX).min(self.settings.file_size);
+        for (index, &slot) in dirty.iter().enumerate() {
+            source.has_disk_space().map_err(PassError::NoDiskSpace)?;
+            let file = match &mut open {
+                Some(file) => file,
+                None => open.insert(OpenFile::new(self.manifest.create_file()?)),
+            };
+            let begins_at = file.writer.len();
+            source.copy_slot(slot, &mut builder, &mut |image| {
+                throttle.rest_if_due(|| rate(report.slots));
+                file.store(image, begins_at)
+            })?;
+            let (stamp, rest, size) = builder.finish();
+            assert_eq!(stamp.of(), ImageOf::Slot(slot), "an image of another slot than was asked for");
+            let row = file.writer.append_rest(stamp, begins_at, rest, size)?;
+            file.add_row(stamp.of(), row);
+            file.highest_lsn = file.highest_lsn.max(stamp.lsn);
+            report.slots += 1;
+            report.keys += size.keys;
+            report.bytes += size.stored_bytes;
+            progress.slots_done.store(report.slots, Ordering::Relaxed);
+            progress.bytes_written.store(report.bytes, Ordering::Relaxed);
+            throttle.rest_if_due(|| rate(report.slots));
+            if file.writer.len() >= file_size
+                && let Some(full) = open.take()
+            {
+                self.finish(full, source, &mut || throttle.rest_if_due(|| rate(report.slots)))?;
+                report.files += 1;
+                if stage_bytes.is_some() {
+                    let covered = horizon.min(source.covered_without(&dirty[index + 1..]));
+                    self.manifest.raise_covered_lsn(covered)?;
+                    source.on_covered(self.manifest.covered_lsn());
+                } else {
+                    // Images that the tally does not count could hide the loss of an older file.
+                    self.manifest.note_tally()?;
+                }
+            }
+        }
+        if let Some(last) = open.take() {
+            self.finish(last, source, &mut || throttle.rest_if_due(|| rate(report.slots)))?;
+            report.files += 1;
+        }
+        let covered = if sabotage::is_on(Switch::CoveredPastDirty) { source.applied_lsn() } else { horizon };
+        wait(source, covered)?;
+        self.manifest.raise_covered_lsn(covered)?;
+        report.covered_lsn = self.manifest.covered_lsn();
+        assert!(report.covered_lsn >= horizon, "the covered LSN has decreased");
+        match rewrite::run(&self.manifest, self.settings.file_size) {
+            Ok(files) => report.rewritten_files = files,
+            // A failure costs only disk space. All images exist, so the log below them may be removed
+            // nevertheless.
+            Err(error) => tracing::warn!(
+                %error,
+                "image files with little in use could not be rewritten; they stay, and the next checkpoint tries again"
+            ),
+        }
+        Ok(report)
+    }
+
+    /// Syncs the image file, waits until the log is safe, gives the file its final name, and adds its rows
+    /// to the manifest. The rows are written in portions, because writing all of them at once took so
+    /// much memory and time that clients noticed it.
+    fn finish(
+        &self,
+        mut file: OpenFile,
+        source: &impl SlotSource,
+        rest: &mut dyn FnMut(),
+    ) -> Result<(), PassError> {
+        file.writer.sync()?;
+        wait(source, file.highest_lsn)?;
+        let number = file.writer.number();
+        file.writer.publish()?;
+        for rows in &file.rows {
+            self.manifest.commit(rows, number)?;
+            for (of, row) in rows {
+                let ImageOf::Slot(slot) = of;
+                source.on_imaged(*slot, row);
+            }
+            rest();
+        }
+        Ok(())
+    }
+}
+
+fn wait(source: &impl SlotSource, lsn: Lsn) -> Result<(), PassError> {
+    source.wait_until_safe(lsn).map_err(|reason| PassError::LogNotSafe { lsn, reason })
+}
+
+/// Number of rows that are written together. Simulations use few slots, and need several portions, too.
+const ROWS_AT_ONCE: usize = if cfg!(feature = "simulation") { 8 } else { 2048 };
+
+struct OpenFile {
+    writer: ImageFileWriter,
+    /// The rows of the images in this file, in portions of [`ROWS_AT_ONCE`].
+    rows: Vec<Vec<(ImageOf, ImageRow)>>,
+    highest_lsn: Lsn,
+}
+
+impl OpenFile {
+    fn new(writer: ImageFileWriter) -> Self {
+        Self { writer, rows: Vec::new(), highest_lsn: Lsn::ZERO }
+    }
+
+    /// Adds the row of an image in this file.
+    fn add_row(&mut self, of: ImageOf, row: ImageRow) {
+        match self.rows.last_mut() {
+            Some(rows) if rows.len() < ROWS_AT_ONCE => rows.push((of, row)),
+            _ => {
+                let mut rows = Vec::with_capacity(ROWS_AT_ONCE);
+                rows.push((of, row));
+                self.rows.push(rows);
+            }
+        }
+    }
+
+    /// Stores the existing part of the image that begins at `begins_at`.
+    fn store(&mut self, image: &mut ImageBuilder, begins_at: u64) -> Result<(), ImageFileError> {
+        image.pack();
+        let (is_first, chunks) = image.take_chunks();
+        if is_first {
+            // The image was begun anew, so the part that was stored before is void.
+            self.writer.truncate(begins_at);
+        }
+        self.writer.append(&chunks)
+    }
+}
+
+#[cfg(test)]
+mod tests;

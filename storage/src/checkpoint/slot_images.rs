@@ -1,0 +1,178 @@
+//! Images of slots. An image is made while the slot serves commands: in one step when it is small, in several
+//! when it is large. Images are loaded into slots at a start and during a full copy.
+
+use holdfast_ids::{Epoch, ShardId, SlotId};
+
+use crate::apply::ApplyError;
+use crate::checkpoint::image_format::{Entry, ImageBuilder, ImageKind, ImageStamp};
+use crate::checkpoint::load::ImageVisitor;
+use crate::slots::copy::{CopyNumber, Stepped};
+use crate::slots::{Slot, Slots};
+use crate::types::value_format::{self, VALUE_FORMAT_VERSION};
+
+/// A slot that takes at most this many bytes of memory is copied in one step.
+const COPY_WHOLE_BYTES: usize = 128 << 10;
+/// Of a larger slot this many bytes are copied under its lock at a time; the lock is released between the
+/// steps.
+pub(crate) const COPY_STEP_BYTES: usize = 64 << 10;
+
+/// Makes images of slots.
+pub(crate) struct SlotImages<'s> {
+    pub(crate) slots: &'s Slots,
+    pub(crate) shard: ShardId,
+    /// Returns the log's epoch; called under the slot's lock.
+    pub(crate) epoch: &'s dyn Fn() -> Epoch,
+}
+
+/// Ends the copy when it goes out of scope, also when the copy is incomplete.
+struct EndCopy<'s>(&'s Slots, SlotId, CopyNumber);
+
+impl Drop for EndCopy<'_> {
+    fn drop(&mut self) {
+        self.0.with(self.1, |slot| slot.end_copy(self.2));
+    }
+}
+
+impl SlotImages<'_> {
+    fn begin(&self, id: SlotId, slot: &Slot, image: &mut ImageBuilder) {
+        image.begin(ImageStamp {
+            kind: ImageKind::Slot,
+            shard: self.shard,
+            slot: id,
+            epoch: (self.epoch)(),
+            sequence: slot.sequence(),
+            lsn: slot.newest_lsn(),
+            value_version: VALUE_FORMAT_VERSION,
+        });
+    }
+
+    /// As [`crate::checkpoint::pass::SlotSource::copy_slot`], for any type of error that `store` returns.
+    pub(crate) fn copy<E>(
+        &self,
+        id: SlotId,
+        image: &mut ImageBuilder,
+        store: &mut dyn FnMut(&mut ImageBuilder) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let is_large = |slot: &Slot| slot.memory_bytes() > COPY_WHOLE_BYTES;
+        let is_whole = self.slots.with(id, |slot| {
+            if is_large(slot) {
+                return false;
+            }
+            self.begin(id, slot, image);
+            let mut bytes = Vec::new();
+            for (database, keys) in slot.databases().filter(|(_, keys)| !keys.is_empty()) {
+                image.select(database);
+                keys.for_each(|key, value, expiry_ms| {
+                    bytes.clear();
+                    value_format::encode(value, &mut bytes);
+                    image.push(key, expiry_ms, &bytes);
+                });
+            }
+            true
+        });
+        if is_whole { Ok(()) } else { self.copy_in_steps(id, image, store) }
+    }
+
+    fn copy_in_steps<E>(
+        &self,
+        id: SlotId,
+        image: &mut ImageBuilder,
+        store: &mut dyn FnMut(&mut ImageBuilder) -> Result<(), E>,
+    ) -> Result<(), E> {
+        loop {
+            let copy = self.slots.with(id, |slot| {
+                self.begin(id, slot, image);
+                slot.begin_copy()
+            });
+            let _end = EndCopy(self.slots, id, copy);
+            loop {
+                let stepped = self.slots.with_fairly(id, |slot| {
+                    slot.copy_more(copy, COPY_STEP_BYTES, &mut |database, key, expiry_ms, value, is_more| {
+                        image.select(database);
+                        if is_more {
+                            image.push_more(key, expiry_ms, value);
+                        } else {
+                            image.push(key, expiry_ms, value);
+                        }
+                    })
+                });
+                // The slot was emptied or loaded anew meanwhile, which ended the copy: begin again.
+                let Some(stepped) = stepped else { break };
+                let Stepped { is_done, garbage, .. } = stepped;
+                drop(garbage);
+                store(image)?;
+                if is_done {
+                    return Ok(());
+                }
+            }
+        }
+    }
+}
+
+/// Loads images into the slots.
+pub(crate) struct LoadIntoSlots<'s>(pub(crate) &'s Slots);
+
+impl ImageVisitor for LoadIntoSlots<'_> {
+    fn on_image(&self, stamp: &ImageStamp, keys: u64) {
+        self.0.with(stamp.slot, |slot| slot.begin_load(stamp.sequence, stamp.lsn));
+        // The slot's keys are counted when the image is complete.
+        self.0.load(stamp.slot, false, |slot| slot.reserve_for_keys(keys as usize));
+    }
+
+    fn on_entry(&self, stamp: &ImageStamp, entry: Entry<'_>) -> Result<(), String> {
+        let loaded = self.0.load(stamp.slot, false, |slot| load_entry(slot, entry));
+        loaded.map_err(|error| error.to_string())
+    }
+
+    fn on_end(&self, stamp: &ImageStamp) {
+        self.0.load(stamp.slot, true, |_| ());
+    }
+}
+
+pub(crate) fn load_entry(slot: &mut Slot, entry: Entry<'_>) -> Result<(), ApplyError> {
+    slot.load_entry(entry.database, entry.key, entry.value, entry.expiry_ms, entry.is_more)
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_ids::{DatabaseId, Lsn, SlotSequence};
+
+    use super::*;
+
+    #[test]
+    fn keys_of_an_image_that_was_loaded_in_part_are_counted_neither_now_nor_later() {
+        let slots = Slots::default();
+        let stamp = ImageStamp {
+            kind: ImageKind::Slot,
+            shard: ShardId::default(),
+            slot: SlotId::default(),
+            epoch: Epoch(1),
+            sequence: SlotSequence(1),
+            lsn: Lsn(1),
+            value_version: VALUE_FORMAT_VERSION,
+        };
+        let mut value = Vec::new();
+        value_format::encode(crate::types::ValueRef::String(crate::types::StringRef::Int(5)), &mut value);
+        let load = |keys: &[&str]| {
+            LoadIntoSlots(&slots).on_image(&stamp, 3);
+            for key in keys {
+                let entry = Entry {
+                    database: DatabaseId::ZERO,
+                    key: key.as_bytes(),
+                    expiry_ms: None,
+                    value: &value,
+                    is_more: false,
+                };
+                LoadIntoSlots(&slots).on_entry(&stamp, entry).unwrap();
+            }
+        };
+        load(&["a", "b"]);
+        assert_eq!(slots.key_count(), 0);
+        // Loading has ended at a damaged chunk, and begins again.
+        load(&["a", "b", "c"]);
+        LoadIntoSlots(&slots).on_end(&stamp);
+        assert_eq!(slots.key_count(), 3);
+        slots.clear();
+        assert_eq!((slots.key_count(), slots.memory_bytes()), (0, 0));
+    }
+}

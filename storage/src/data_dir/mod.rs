@@ -1,0 +1,505 @@
+//! A node's data directory: its file names and its lock.
+//!
+//! ```text
+//! LOCK         locked (flock) by the one process that uses the directory; holds its pid
+//! node         the header, see header.rs: version, identity, incarnation
+//! wal/         segments of the shard's log
+//! images/      image files: checkpoints of slots
+//! state/       node_state/mod.rs (sled): where the images are; rebuilt from images/ when it is stale or broken
+//! metadata/    the metadata group's Raft log
+//! set-aside/   data that were moved away instead of deleted: truncated log tails, broken states
+//! ```
+//!
+//! Every start takes a higher incarnation before it does anything else.
+
+/// FORMAT: the header, which names node and shard.
+mod header;
+/// Sets the data of a whole directory aside.
+mod kept;
+/// Limits the disk space of data that were set aside.
+pub(crate) mod quarantine_limit;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use holdfast_ids::{BootId, Incarnation, Lsn, NodeId, ShardId};
+use parking_lot::Mutex;
+
+use crate::log::leftovers::free_space_for_start;
+use crate::log::reserve;
+use crate::platform::sabotage::{self, Switch};
+use crate::platform::{files, machine, random, threads};
+pub use header::{DATA_DIR_FORMAT_VERSION, DataDirError, EarlierStarts, Identity, ImageTally};
+use header::{HEADER_FILE, io_error, read_header, write_header};
+pub use kept::KeptDirectory;
+
+/// The lock can outlive its holder for a moment: until the process has fully ended, or until a child that it
+/// has just forked has called exec. Opening therefore tries the lock several times.
+const LOCK_TRIES: u32 = 20;
+const LOCK_PERIOD: Duration = Duration::from_millis(25);
+
+/// A start writes less than this to the directory. When the disk has less free space, the start frees what
+/// the logs can do without, such as the reserve that they keep for a full disk.
+const START_BYTES: u64 = 4 << 20;
+
+/// Replaces the boot id when the node has stopped with everything on its disk. The log is then complete
+/// whatever the machine's next boot is.
+const STOPPED: BootId = BootId([0xff; 16]);
+
+const LOCK_FILE: &str = "LOCK";
+const WAL: &str = "wal";
+const IMAGES: &str = "images";
+const STATE: &str = "state";
+const METADATA: &str = "metadata";
+const SET_ASIDE: &str = "set-aside";
+
+/// An open data directory. The lock is held until this is dropped.
+#[derive(Debug)]
+pub struct DataDir {
+    root: PathBuf,
+    /// Locked only to read or replace the value.
+    identity: Mutex<Identity>,
+    /// Locked while the header is written.
+    changing: Mutex<()>,
+    previous: Option<Identity>,
+    boot: BootId,
+    log_is_complete: AtomicBool,
+    /// `None` when the directory was opened read-only.
+    lock: Option<files::File>,
+}
+
+impl DataDir {
+    /// Opens the directory for this process alone, creates it when it is missing, and takes the next
+    /// incarnation, durably.
+    ///
+    /// # Errors
+    /// When the directory is in use, damaged, of a newer version, or belongs to another node than `expected`.
+    pub fn open_or_create(root: &Path, expected: Option<NodeId>) -> Result<Self, DataDirError> {
+        files::create_dir_all(root).map_err(io_error("create", root))?;
+        let lock = lock(root)?;
+        let previous = match read_header(root) {
+            Ok(identity) => Some(identity),
+            Err(DataDirError::Missing { .. }) => None,
+            Err(other) => return Err(other),
+        };
+        match (previous, expected) {
+            (Some(Identity { node: found, .. }), Some(expected)) if found != expected => {
+                return Err(DataDirError::OtherNode { path: root.to_owned(), found, expected });
+            }
+            (None, _) => {
+                refuse_data_without_header(root)?;
+                refuse_data_of_redis(root)?;
+            }
+            _ => {}
+        }
+        for name in [WAL, IMAGES, METADATA, SET_ASIDE] {
+            let path = root.join(name);
+            files::create_dir_all(&path).map_err(io_error("create", &path))?;
+            // A copy of the directory may have other permissions. `root` may be shared, as `.` or `/tmp` is.
+            if let Err(error) = files::make_private(&path) {
+                tracing::warn!(%error, path = %path.display(), "other users of this machine may be able to read this directory");
+            }
+        }
+        let mut identity = match previous {
+            Some(identity) => identity,
+            None => Identity {
+                node: expected.map_or_else(|| random_id().map(NodeId), Ok)?,
+                shard: ShardId(random_id()?),
+                incarnation: Incarnation::ZERO,
+                boot: BootId::default(),
+                images_from: 1,
+                covered_lsn: Lsn::ZERO,
+                incomplete: false,
+                outdated: false,
+                earlier: EarlierStarts::default(),
+                in_group: false,
+                has_log: false,
+                images: ImageTally::default(),
+            },
+        };
+        if files::free_bytes(root).map_err(io_error("ask for the free space of", root))? < START_BYTES {
+            for log in [WAL, METADATA].map(|name| root.join(name)) {
+                free_space_for_start(&log).map_err(io_error("remove what is not needed in", &log))?;
+            }
+        }
+        if previous.is_some() {
+            identity.earlier = identity.earlier.with(identity.incarnation);
+        }
+        identity.incarnation = later_start(identity.incarnation)?;
+        let boot = machine::boot_id(root).map_err(io_error("read the boot id of the machine of", root))?;
+        let boot = BootId(boot);
+        let was_stopped = previous.is_some_and(|previous| previous.boot == STOPPED);
+        if previous.is_none() || was_stopped {
+            // The log is complete: nothing was acknowledged yet, or everything was on the disk. From here on
+            // a power cut can take its end.
+            identity.boot = boot;
+        }
+        write_header(root, &identity)?;
+        if previous.is_none()
+            && let Some(parent) = root.parent().filter(|parent| !parent.as_os_str().is_empty())
+        {
+            files::sync_directory(parent).map_err(io_error("sync", parent))?;
+        }
+        let directory = Self {
+            root: root.to_owned(),
+            identity: Mutex::new(identity),
+            changing: Mutex::default(),
+            previous,
+            boot,
+            log_is_complete: AtomicBool::new(previous.is_none() || was_stopped),
+            lock: Some(lock),
+        };
+        directory.log_is_complete.fetch_or(directory.is_same_boot(), Ordering::AcqRel);
+        Ok(directory)
+    }
+
+    /// Opens the directory read-only, even while its node is running: takes no lock and changes nothing.
+    ///
+    /// # Errors
+    /// When the header is missing or cannot be read.
+    pub fn open_read_only(root: &Path) -> Result<Self, DataDirError> {
+        let identity = read_header(root)?;
+        Ok(Self {
+            root: root.to_owned(),
+            identity: Mutex::new(identity),
+            changing: Mutex::default(),
+            previous: Some(identity),
+            boot: identity.boot,
+            log_is_complete: AtomicBool::new(false),
+            lock: None,
+        })
+    }
+
+    /// Opens the directory for this process alone while its node does not run, to read or change what is in
+    /// it. Takes the lock but no incarnation, and creates nothing.
+    ///
+    /// # Errors
+    /// When the header is missing or cannot be read, or the directory is in use.
+    pub fn open_offline(root: &Path) -> Result<Self, DataDirError> {
+        read_header(root)?;
+        let lock = lock(root)?;
+        let identity = read_header(root)?;
+        let boot = machine::boot_id(root).map_err(io_error("read the boot id of the machine of", root))?;
+        Ok(Self {
+            root: root.to_owned(),
+            identity: Mutex::new(identity),
+            changing: Mutex::default(),
+            previous: Some(identity),
+            boot: BootId(boot),
+            log_is_complete: AtomicBool::new(false),
+            lock: Some(lock),
+        })
+    }
+
+    /// Path of the directory.
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
+    /// Path of the shard's log.
+    pub fn wal(&self) -> PathBuf {
+        self.root.join(WAL)
+    }
+
+    /// Path of the image files.
+    pub fn images(&self) -> PathBuf {
+        self.root.join(IMAGES)
+    }
+
+    /// Path of the node's small state.
+    pub fn state(&self) -> PathBuf {
+        self.root.join(STATE)
+    }
+
+    /// Path of the metadata group's log.
+    pub fn metadata(&self) -> PathBuf {
+        self.root.join(METADATA)
+    }
+
+    /// Path of the data that were set aside.
+    pub fn set_aside_dir(&self) -> PathBuf {
+        self.root.join(SET_ASIDE)
+    }
+
+    /// The current identity.
+    pub fn identity(&self) -> Identity {
+        *self.identity.lock()
+    }
+
+    /// The machine's current boot.
+    pub fn boot(&self) -> BootId {
+        self.boot
+    }
+
+    /// The identity as the previous start left it; `None` at the first start.
+    pub fn previous_identity(&self) -> Option<Identity> {
+        self.previous
+    }
+
+    /// Whether the machine is still in the boot in which the log was last known to be complete. The page
+    /// cache has then survived, so the log is still complete.
+    pub fn is_same_boot(&self) -> bool {
+        let is_same = |previous: Identity| previous.boot == self.boot;
+        self.previous.is_some_and(|previous| is_same(previous) || sabotage::is_on(Switch::BootIdIgnored))
+    }
+
+    /// Makes the directory that of another node or shard (CLUSTER RESET HARD, joining a shard), durably. Its
+    /// data count as incomplete until [`DataDir::mark_complete`], its log until
+    /// [`DataDir::mark_log_complete`]. The caller has already removed the old log and images.
+    ///
+    /// # Errors
+    /// When the header cannot be written.
+    pub fn reset_identity(&self, node: NodeId, shard: ShardId) -> Result<(), DataDirError> {
+        let is_trusted = sabotage::is_on(Switch::IncompleteCopyTrusted);
+        self.log_is_complete.store(is_trusted, Ordering::Release);
+        self.change(|identity| {
+            (identity.node, identity.shard) = (node, shard);
+            identity.incomplete = true;
+            identity.outdated = false;
+            if !is_trusted {
+                identity.boot = BootId::default();
+            }
+        })
+    }
+
+    /// Notes durably that log and images are the shard's complete data.
+    ///
+    /// # Errors
+    /// When the header cannot be written.
+    pub fn mark_complete(&self) -> Result<(), DataDirError> {
+        if !self.identity().incomplete {
+            return Ok(());
+        }
+        self.change(|identity| identity.incomplete = false)
+    }
+
+    /// Notes durably that the cluster has recorded this start: a later start needs to follow no earlier one.
+    ///
+    /// # Errors
+    /// When the header cannot be written.
+    pub fn note_start_recorded(&self) -> Result<(), DataDirError> {
+        if self.identity().earlier == EarlierStarts::default() {
+            return Ok(());
+        }
+        self.change(|identity| identity.earlier = EarlierStarts::default())
+    }
+
+    /// Notes durably that the cluster knows a later start of this node, `recorded`, than this directory is
+    /// from: its data may lack acknowledged writes until they were copied anew. The node goes on as a start
+    /// that follows the recorded one.
+    ///
+    /// # Errors
+    /// When the header cannot be written.
+    pub fn follow_later_start(&self, recorded: Incarnation) -> Result<(), DataDirError> {
+        let next = later_start(recorded.max(self.identity().incarnation))?;
+        self.log_is_complete.store(false, Ordering::Release);
+        self.change(|identity| {
+            identity.incarnation = next;
+            identity.earlier = EarlierStarts::only(recorded);
+            identity.outdated = !identity.incomplete;
+            identity.boot = BootId::default();
+        })
+    }
+
+    /// Makes outdated data the node's data again: what they lack is given up. To be called while the node
+    /// does not run.
+    ///
+    /// # Errors
+    /// When the header cannot be written.
+    pub fn accept_outdated(&self) -> Result<(), DataDirError> {
+        self.change(|identity| identity.outdated = false)
+    }
+
+    /// Notes durably that the node has been in a metadata group.
+    ///
+    /// # Errors
+    /// When the header cannot be written.
+    pub fn set_in_group(&self) -> Result<(), DataDirError> {
+        if self.identity().in_group {
+            return Ok(());
+        }
+        self.change(|identity| identity.in_group = true)
+    }
+
+    /// Notes durably that the node has begun a log.
+    ///
+    /// # Errors
+    /// When the header cannot be written.
+    pub fn set_has_log(&self) -> Result<(), DataDirError> {
+        if self.identity().has_log {
+            return Ok(());
+        }
+        self.change(|identity| identity.has_log = true)
+    }
+
+    /// Whether the log is sure to have everything that this node ever acknowledged: no power cut can have
+    /// taken its end, and it was not deleted to be copied anew.
+    pub fn is_log_complete(&self) -> bool {
+        self.log_is_complete.load(Ordering::Acquire)
+    }
+
+    /// Notes that the log has everything that this node ever acknowledged. This holds until the machine boots
+    /// again.
+    ///
+    /// # Errors
+    /// When the header cannot be written; the next start then assumes that the log may lack its end.
+    pub fn mark_log_complete(&self) -> Result<(), DataDirError> {
+        self.log_is_complete.store(true, Ordering::Release);
+        if self.identity().boot == self.boot {
+            return Ok(());
+        }
+        self.change(|identity| identity.boot = self.boot)
+    }
+
+    /// Notes that the whole log is on the disk and this process adds nothing more to it. If the log was
+    /// complete, it is complete after the next boot, too.
+    ///
+    /// # Errors
+    /// When the header cannot be written.
+    pub fn mark_stopped(&self) -> Result<(), DataDirError> {
+        self.change(|identity| {
+            // Read under the lock: a log that is being deleted meanwhile is not complete.
+            if self.is_log_complete() {
+                identity.boot = STOPPED;
+            }
+        })
+    }
+
+    /// Notes that the log may lack its end, whatever the machine's boot is, until
+    /// [`DataDir::mark_log_complete`].
+    ///
+    /// # Errors
+    /// When the header cannot be written.
+    pub fn mark_log_incomplete(&self) -> Result<(), DataDirError> {
+        self.log_is_complete.store(false, Ordering::Release);
+        self.change(|identity| identity.boot = BootId::default())
+    }
+
+    /// Makes all image files with a number below `first` void, durably, whatever happens to them or to the
+    /// manifest later. The part of the log that they covered is no longer covered.
+    ///
+    /// # Errors
+    /// When the header cannot be written.
+    pub fn void_images_below(&self, first: u64) -> Result<(), DataDirError> {
+        self.change(|identity| {
+            identity.images_from = identity.images_from.max(first);
+            identity.covered_lsn = Lsn::ZERO;
+            identity.images = ImageTally::default();
+        })
+    }
+
+    /// Notes that every record of the shard's log below `lsn` is durable in these `images`. The noted LSN
+    /// never decreases.
+    ///
+    /// # Errors
+    /// When the header cannot be written; the log below `lsn` must be kept then.
+    pub fn raise_covered_lsn(&self, lsn: Lsn, images: ImageTally) -> Result<(), DataDirError> {
+        let noted = self.identity();
+        if lsn <= noted.covered_lsn && images == noted.images {
+            return Ok(());
+        }
+        self.change(|identity| {
+            identity.covered_lsn = identity.covered_lsn.max(lsn);
+            identity.images = images;
+        })
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Identity)) -> Result<(), DataDirError> {
+        assert!(self.lock.is_some(), "a data directory that was opened read-only was to be changed");
+        // The identity has a lock of its own, because threads that must not wait for the disk read it while
+        // the header is written.
+        let _changing = self.changing.lock();
+        let mut changed = self.identity();
+        change(&mut changed);
+        write_header(&self.root, &changed)?;
+        *self.identity.lock() = changed;
+        Ok(())
+    }
+
+    /// Moves a file or directory of this data directory to `set-aside/<label>-<n>`, durably, and returns its
+    /// new path.
+    ///
+    /// # Errors
+    /// When it cannot be moved, or the move cannot be made durable.
+    pub fn set_aside(&self, path: &Path, label: &str) -> Result<PathBuf, DataDirError> {
+        let aside = self.set_aside_dir();
+        let names = files::list(&aside).map_err(io_error("list", &aside))?;
+        let taken = |number: &u64| names.iter().any(|name| *name == format!("{label}-{number}"));
+        let number = (1..).find(|number| !taken(number)).unwrap_or(u64::MAX);
+        let target = aside.join(format!("{label}-{number}"));
+        files::rename(path, &target).map_err(io_error("move", path))?;
+        files::sync_directory(&aside).map_err(io_error("sync", &aside))?;
+        let parent = path.parent().unwrap_or(&self.root);
+        files::sync_directory(parent).map_err(io_error("sync", parent))?;
+        Ok(target)
+    }
+}
+
+fn lock(root: &Path) -> Result<files::File, DataDirError> {
+    let path = root.join(LOCK_FILE);
+    let file = files::open_read_write(&path).map_err(io_error("open", &path))?;
+    let mut tries_left = LOCK_TRIES;
+    while !file.try_lock().map_err(io_error("lock", &path))? {
+        tries_left -= 1;
+        if tries_left > 0 && threads::are_real() {
+            threads::sleep(LOCK_PERIOD);
+            continue;
+        }
+        let pid = files::read(&path).map_err(io_error("read", &path))?;
+        let pid = String::from_utf8_lossy(&pid).trim().to_owned();
+        return Err(DataDirError::Locked { path: root.to_owned(), pid });
+    }
+    let pid = format!("{}\n", machine::process_id());
+    // In place of the old pid. If the file were emptied first, a full disk might have no space for the new
+    // one.
+    match file.write_all_at(pid.as_bytes(), 0).and_then(|()| file.set_len(pid.len() as u64)) {
+        // The pid is only for the message above. A start on a full disk gets space from the logs' reserve,
+        // which needs this lock.
+        Err(error) if reserve::is_full(&error) => Ok(file),
+        written => written.map(|()| file).map_err(io_error("write", &path)),
+    }
+}
+
+/// Refuses a new directory that holds data of Redis. Someone who only replaced the binary would find an empty
+/// node, and Redis's own backups would continue over the old data.
+fn refuse_data_of_redis(root: &Path) -> Result<(), DataDirError> {
+    const OF_REDIS: [&str; 3] = ["appendonlydir", "appendonly.aof", "dump.rdb"];
+    let mut found = OF_REDIS.iter().map(|name| root.join(name));
+    match found.find(|path| files::exists(path).unwrap_or(false)) {
+        Some(found) => Err(DataDirError::OfRedis { found }),
+        None => Ok(()),
+    }
+}
+
+/// Refuses a directory that has data but no header: the header is lost, and the node must not start as a new
+/// one.
+fn refuse_data_without_header(root: &Path) -> Result<(), DataDirError> {
+    for name in [WAL, IMAGES, METADATA] {
+        let found = root.join(name);
+        match files::list(&found) {
+            Ok(names) if names.is_empty() => {}
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Ok(_) => return Err(DataDirError::HeaderMissing { path: root.join(HEADER_FILE), found }),
+            Err(error) => return Err(io_error("list", &found)(error)),
+        }
+    }
+    Ok(())
+}
+
+/// The number of a start after this one.
+fn later_start(than: Incarnation) -> Result<Incarnation, DataDirError> {
+    let mut step = [0; 4];
+    random::fill(&mut step).map_err(io_error("draw a number from", Path::new("/dev/urandom")))?;
+    Ok(than.later(u32::from_le_bytes(step)))
+}
+
+fn random_id() -> Result<[u8; 20], DataDirError> {
+    let mut id = [0; 20];
+    random::fill(&mut id).map_err(io_error("draw an id from", Path::new("/dev/urandom")))?;
+    Ok(id)
+}
+
+#[cfg(test)]
+mod tests;

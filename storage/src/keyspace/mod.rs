@@ -1,0 +1,492 @@
+//! The keys of one slot in one database: lookup, expiry, memory. Only `apply` changes them.
+
+use crate::mutation::Expiry;
+use crate::types::deferred_free::{DEFER_BYTES_MIN, free_later, free_slot_later};
+use crate::types::entry::{Entry, HeaderValue};
+use crate::types::expiries::move_expiry;
+use crate::types::key_hash::hash_of;
+use crate::types::rank_tree::RankTree;
+use crate::types::table::{KeyInElement, Keyed, Table};
+use crate::types::value_format::{self, ValueFault};
+use crate::types::{StringRef, Value, ValueRef, digest, last_use};
+
+/// The keys of one slot in one database.
+#[derive(Default)]
+pub struct Keyspace {
+    pub(crate) keys: Table<Entry>,
+    /// `(expiry, hash of the key)` of every key that expires, soonest first.
+    expiries: RankTree<(u64, u64)>,
+    /// `(expiry, hash of the key)` for every hash with fields that expire, by its next field to expire,
+    /// soonest first. The messages that a stream remembers count as its fields. `None` until a field gets an
+    /// expiry.
+    field_expiries: Option<Box<RankTree<(u64, u64)>>>,
+    /// Bytes of memory of the entries.
+    pub(crate) memory: usize,
+}
+
+/// Some or all of a value's parts whose expiry time has passed.
+#[derive(PartialEq, Eq, Debug)]
+pub enum ExpiredFields {
+    /// Fields of a hash.
+    Hash {
+        /// The hash's key.
+        key: Box<[u8]>,
+        /// Their names.
+        fields: Vec<Box<[u8]>>,
+    },
+    /// The oldest messages that a stream remembers.
+    Stream {
+        /// The stream's key.
+        key: Box<[u8]>,
+        /// Their number.
+        count: u64,
+    },
+}
+
+fn is_live(entry: &Entry, now_ms: u64) -> bool {
+    entry.expires_at_ms().is_none_or(|at_ms| at_ms > now_ms)
+}
+
+impl Keyspace {
+    fn entry(&self, key: &[u8]) -> Option<&Entry> {
+        self.keys.get(&KeyInElement, key)
+    }
+
+    fn live_entry(&self, key: &[u8], now_ms: u64) -> Option<&Entry> {
+        self.entry(key).filter(|entry| is_live(entry, now_ms))
+    }
+
+    /// The key's value, or `None` when it is missing or has expired. Counts as a use of the key.
+    pub fn get(&self, key: &[u8], now_ms: u64) -> Option<ValueRef<'_>> {
+        let entry = self.live_entry(key, now_ms)?;
+        entry.set_last_use(last_use::after_use(entry.last_use()));
+        Some(entry.value())
+    }
+
+    /// As [`Self::get`], but does not count as a use of the key.
+    pub fn peek(&self, key: &[u8], now_ms: u64) -> Option<ValueRef<'_>> {
+        self.live_entry(key, now_ms).map(Entry::value)
+    }
+
+    /// Whether the key exists and has not expired. Does not count as a use of the key.
+    pub fn contains(&self, key: &[u8], now_ms: u64) -> bool {
+        self.live_entry(key, now_ms).is_some()
+    }
+
+    /// The key's expiry time in milliseconds since 1970, even when it has passed. `None` when the key is
+    /// missing or does not expire.
+    pub fn expiry_ms(&self, key: &[u8]) -> Option<u64> {
+        if self.expiries.is_empty() { None } else { self.entry(key)?.expires_at_ms() }
+    }
+
+    /// Whether the key exists but its expiry time has passed.
+    pub fn is_expired(&self, key: &[u8], now_ms: u64) -> bool {
+        self.expiry_ms(key).is_some_and(|at_ms| at_ms <= now_ms)
+    }
+
+    /// Number of keys, expired ones included.
+    pub fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Whether there are no keys, not even expired ones.
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// Number of keys that expire.
+    pub fn volatile_len(&self) -> usize {
+        self.expiries.len()
+    }
+
+    /// Number of hashes with fields that expire, and of streams that remember messages.
+    pub fn with_volatile_fields(&self) -> usize {
+        self.field_expiries.as_ref().map_or(0, |expiries| expiries.len())
+    }
+
+    /// Seconds since the key was last used (OBJECT IDLETIME); `None` when it is missing or has expired.
+    pub fn idle_seconds(&self, key: &[u8], now_ms: u64) -> Option<u64> {
+        self.live_entry(key, now_ms).map(|entry| last_use::idle_seconds(entry.last_use()).into())
+    }
+
+    /// Sets the key's last use to this many seconds ago (RESTORE with IDLETIME).
+    pub fn set_idle_seconds(&self, key: &[u8], seconds: u64) {
+        if let Some(entry) = self.entry(key) {
+            entry.set_last_use(last_use::with_idle_seconds(entry.last_use(), seconds));
+        }
+    }
+
+    /// How often the key is used, from 0 to 255 (OBJECT FREQ); `None` when it is missing or has expired.
+    pub fn frequency(&self, key: &[u8], now_ms: u64) -> Option<u8> {
+        self.live_entry(key, now_ms).map(|entry| last_use::frequency(entry.last_use()))
+    }
+
+    /// Sets how often the key is used (RESTORE with FREQ).
+    pub fn set_frequency(&self, key: &[u8], frequency: u8) {
+        if let Some(entry) = self.entry(key) {
+            entry.set_last_use(last_use::with_frequency(entry.last_use(), frequency));
+        }
+    }
+
+    /// The name of the value's encoding in memory (OBJECT ENCODING); `None` when the key is missing or has
+    /// expired.
+    pub fn encoding(&self, key: &[u8], now_ms: u64) -> Option<&'static str> {
+        self.live_entry(key, now_ms).map(Entry::encoding)
+    }
+
+    /// Bytes of memory of the key and its value; `None` when it is missing or has expired.
+    pub fn memory_usage(&self, key: &[u8], now_ms: u64) -> Option<usize> {
+        self.live_entry(key, now_ms).map(|entry| size_of::<Entry>() + entry.memory_bytes())
+    }
+
+    /// A random key that has not expired, each equally likely; `None` when 100 draws found only expired ones.
+    pub fn random_key(&self, rng: &mut fastrand::Rng, now_ms: u64) -> Option<&[u8]> {
+        const DRAWS: usize = 100;
+        let draw = |_| self.keys.random(rng).filter(|entry| is_live(entry, now_ms));
+        if self.is_empty() { None } else { (0..DRAWS).find_map(draw).map(Entry::key) }
+    }
+
+    /// Calls `show` with about `count` keys from `cursor` on, including expired ones; see [`Table::scan`].
+    pub fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+        mut show: impl FnMut(&[u8], ValueRef<'_>, Option<u64>),
+    ) -> u64 {
+        self.keys.scan(&KeyInElement, cursor, count, |entry| {
+            show(entry.key(), entry.value(), entry.expires_at_ms())
+        })
+    }
+
+    /// Calls `show` with every key, its value and its expiry, including expired ones.
+    pub fn for_each(&self, mut show: impl FnMut(&[u8], ValueRef<'_>, Option<u64>)) {
+        for entry in self.keys.iter() {
+            show(entry.key(), entry.value(), entry.expires_at_ms());
+        }
+    }
+
+    /// Bytes of memory of keys, values and indexes. Takes constant time.
+    pub fn memory_bytes(&self) -> usize {
+        let of_fields = self.field_expiries.as_ref().map_or(0, |expiries| expiries.memory_bytes());
+        self.memory + self.keys.memory_bytes() + self.expiries.memory_bytes() + of_fields
+    }
+
+    /// The part of [`Self::memory_bytes`] that the table of keys takes.
+    pub(crate) fn table_bytes(&self) -> usize {
+        self.keys.memory_bytes()
+    }
+
+    /// The part of [`Self::memory_bytes`] that the index of keys that expire takes.
+    pub(crate) fn expiries_bytes(&self) -> usize {
+        self.expiries.memory_bytes()
+    }
+
+    /// The expiry time of the key that expires after `rank` others.
+    pub(crate) fn expiry_ms_at(&self, rank: usize) -> Option<u64> {
+        self.expiries.get(rank).map(|(at_ms, _)| at_ms)
+    }
+
+    /// The earliest expiry time of all keys, in milliseconds since 1970; `None` when no key expires.
+    pub fn next_expiry_ms(&self) -> Option<u64> {
+        self.expiries.first().map(|(at_ms, _)| at_ms)
+    }
+
+    /// Whether the expiry time of a key or of a hash's field has passed.
+    pub fn is_due(&self, now_ms: u64) -> bool {
+        let of_fields = self.field_expiries.as_ref().and_then(|expiries| expiries.first());
+        let is_past = |at_ms| at_ms <= now_ms;
+        self.next_expiry_ms().is_some_and(is_past) || of_fields.is_some_and(|(at_ms, _)| is_past(at_ms))
+    }
+
+    /// Adds expired keys to `out`, those that expired first in front, until it has `limit`.
+    pub fn collect_expired(&self, now_ms: u64, limit: usize, out: &mut Vec<Box<[u8]>>) {
+        let room = limit.saturating_sub(out.len());
+        let due = self.expiries.iter_from(0).take_while(|(at_ms, _)| *at_ms <= now_ms);
+        for (at_ms, hash) in due.take(room) {
+            let entry = self
+                .keys
+                .find(hash, |entry| entry.expires_at_ms() == Some(at_ms) && hash_of(entry.key()) == hash);
+            out.push(entry.expect("every indexed expiry belongs to a key").key().into());
+        }
+    }
+
+    /// Adds expired fields and their keys to `out`, until there are `limit` fields, or a megabyte of names.
+    pub fn collect_expired_fields(&self, now_ms: u64, limit: usize, out: &mut Vec<ExpiredFields>) {
+        const NAME_BYTES_MAX: usize = 1 << 20;
+        let (mut left, mut bytes) = (limit, 0);
+        let expiries = self.field_expiries.iter().flat_map(|expiries| expiries.iter_from(0));
+        for (at_ms, hash) in expiries.take_while(|(at_ms, _)| *at_ms <= now_ms) {
+            let is_it =
+                |entry: &Entry| entry.next_field_expiry_ms() == Some(at_ms) && hash_of(entry.key()) == hash;
+            let entry = self.keys.find(hash, is_it).expect("every indexed expiry belongs to a key");
+            if left == 0 {
+                return;
+            }
+            if let ValueRef::Stream(stream) = entry.value() {
+                let expiries = stream.idempotency().into_iter().flat_map(|known| known.expiries_ms());
+                let count = expiries.take(left).take_while(|at_ms| *at_ms <= now_ms).count();
+                left -= count;
+                out.push(ExpiredFields::Stream { key: entry.key().into(), count: count as u64 });
+                continue;
+            }
+            let ValueRef::Hash(value) = entry.value() else { unreachable!("only hashes have fields") };
+            let mut fields: Vec<Box<[u8]>> = Vec::new();
+            for field in value.expired_fields(now_ms) {
+                if left == 0 || bytes > NAME_BYTES_MAX {
+                    break;
+                }
+                (left, bytes) = (left - 1, bytes + field.len());
+                fields.push(field.into());
+            }
+            if fields.is_empty() {
+                return;
+            }
+            out.push(ExpiredFields::Hash { key: entry.key().into(), fields });
+        }
+    }
+
+    /// A number that depends only on keys, types, contents and expiries, not on their order or encoding.
+    /// Equal keyspaces have equal digests.
+    pub fn digest(&self) -> u64 {
+        let each = self.keys.iter();
+        each.map(|entry| digest::of_key(entry.key(), entry.value(), entry.expires_at_ms()))
+            .fold(0, u64::wrapping_add)
+    }
+
+    /// Changes an entry and updates memory and expiry indexes. Returns `false` when the key is missing.
+    fn change_entry(&mut self, hash: u64, key: &[u8], change: impl FnOnce(&mut Entry)) -> bool {
+        let Some(entry) = self.keys.find_mut(hash, |entry| entry.key() == key) else { return false };
+        let counts =
+            |entry: &Entry| (entry.memory_bytes(), entry.expires_at_ms(), entry.next_field_expiry_ms());
+        let before = counts(entry);
+        change(entry);
+        let after = counts(entry);
+        self.memory = self.memory + after.0 - before.0;
+        self.index_expiry(hash, before.1, after.1);
+        self.index_field_expiry(hash, before.2, after.2);
+        true
+    }
+
+    fn index_field_expiry(&mut self, hash: u64, before: Option<u64>, after: Option<u64>) {
+        if before != after {
+            move_expiry(self.field_expiries.get_or_insert_default(), hash, before, after);
+        }
+    }
+
+    fn index_expiry(&mut self, hash: u64, before: Option<u64>, after: Option<u64>) {
+        if before != after {
+            move_expiry(&mut self.expiries, hash, before, after);
+        }
+    }
+
+    fn insert_entry(&mut self, hash: u64, entry: Entry) {
+        self.memory += entry.memory_bytes();
+        self.index_expiry(hash, None, entry.expires_at_ms());
+        self.index_field_expiry(hash, None, entry.next_field_expiry_ms());
+        self.keys.insert(&KeyInElement, hash, entry);
+    }
+
+    /// Sets the key to this string, whatever it held before.
+    pub(crate) fn put_string(&mut self, key: &[u8], string: StringRef<'_>, expiry: Expiry) {
+        let hash = hash_of(key);
+        let mut huge = None;
+        let known = self.change_entry(hash, key, |entry| {
+            let expires_at_ms = expiry_after(expiry, entry.expires_at_ms());
+            let bytes = bytes_to_free(entry);
+            if bytes >= DEFER_BYTES_MIN {
+                let other = Entry::with_string(key, string, expires_at_ms, last_use::of_new_key());
+                huge = Some((std::mem::replace(entry, other), bytes));
+                return;
+            }
+            entry.set_string(key, string, expires_at_ms);
+            entry.set_last_use(last_use::after_use(entry.last_use()));
+        });
+        if !known {
+            let entry = Entry::with_string(key, string, expiry_after(expiry, None), last_use::of_new_key());
+            self.insert_entry(hash, entry);
+        }
+        if let Some((huge, bytes)) = huge {
+            free_later(huge, bytes);
+        }
+    }
+
+    /// Sets the key to this value, whatever it held before.
+    pub(crate) fn put_value(&mut self, key: &[u8], value: Value, expiry: Expiry) {
+        let expires_at_ms = expiry_after(expiry, self.expiry_ms(key));
+        self.remove(key);
+        let entry = Entry::with_value(key, value, expires_at_ms, last_use::of_new_key());
+        self.insert_entry(hash_of(key), entry);
+    }
+
+    /// Overwrites the string from `offset` on; the key must hold a string or be missing.
+    pub(crate) fn splice_string(&mut self, key: &[u8], offset: usize, bytes: &[u8]) {
+        let hash = hash_of(key);
+        if !self.change_entry(hash, key, |entry| entry.splice_string(key, offset, bytes)) {
+            let mut entry = Entry::with_string(key, StringRef::Bytes(b""), None, last_use::of_new_key());
+            entry.splice_string(key, offset, bytes);
+            self.insert_entry(hash, entry);
+        }
+    }
+
+    /// Changes the collection at a key. When the key is missing, `create` makes the collection; without
+    /// `create` nothing happens and the result is `None`. `change` returns whether the collection is empty
+    /// afterwards; the key is then removed. `change` gets `None` for a string in the key's own block. When
+    /// `change` fails, it must have changed nothing.
+    pub(crate) fn change_value<R, E>(
+        &mut self,
+        key: &[u8],
+        create: Option<fn() -> HeaderValue>,
+        change: impl FnOnce(Option<&mut HeaderValue>) -> Result<(R, bool), E>,
+    ) -> Result<Option<R>, E> {
+        let hash = hash_of(key);
+        let Some(entry) = self.keys.find_mut(hash, |entry| entry.key() == key) else {
+            let Some(create) = create else { return Ok(None) };
+            let mut value = create();
+            let (result, is_empty) = change(Some(&mut value))?;
+            if !is_empty {
+                self.insert_entry(hash, Entry::with_header_value(key, value, None, last_use::of_new_key()));
+            }
+            return Ok(Some(result));
+        };
+        let (before, expiry_before) = (entry.memory_bytes(), entry.next_field_expiry_ms());
+        let (result, is_empty) = change(entry.header_value_mut())?;
+        let expiry_after = entry.next_field_expiry_ms();
+        self.memory = self.memory + entry.memory_bytes() - before;
+        self.index_field_expiry(hash, expiry_before, expiry_after);
+        if is_empty {
+            self.remove(key);
+        }
+        Ok(Some(result))
+    }
+
+    /// Sets or removes (`None`) the key's expiry. Returns `false` when the key is missing or had this expiry
+    /// already.
+    pub(crate) fn set_expiry(&mut self, key: &[u8], expires_at_ms: Option<u64>) -> bool {
+        let mut is_other = false;
+        self.change_entry(hash_of(key), key, |entry| {
+            is_other = entry.expires_at_ms() != expires_at_ms;
+            if is_other {
+                entry.set_expiry(expires_at_ms);
+            }
+        });
+        is_other
+    }
+
+    /// Loads a key of an image, with its value in the value format, and replaces what the key held. With
+    /// `is_more` the value is a further part that is added to what the key holds.
+    pub(crate) fn load(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        expires_at_ms: Option<u64>,
+        is_more: bool,
+    ) -> Result<(), ValueFault> {
+        let hash = hash_of(key);
+        let last_use = last_use::of_new_key();
+        if is_more {
+            let known = self.take(key).ok_or(ValueFault::Contents(0))?;
+            let value = value_format::append_part(known.into_value(), value)?;
+            self.insert_entry(hash, Entry::with_value(key, value, expires_at_ms, last_use));
+            return Ok(());
+        }
+        if self.keys.find(hash, |entry| entry.key() == key).is_some() {
+            self.remove(key);
+        }
+        let entry = match value_format::as_string(value) {
+            Some(text) => Entry::with_string(key, StringRef::of(text), expires_at_ms, last_use),
+            None => Entry::with_value(key, value_format::decode(value)?, expires_at_ms, last_use),
+        };
+        self.insert_entry(hash, entry);
+        Ok(())
+    }
+
+    /// Prepares for about `count` keys that will be loaded.
+    pub(crate) fn reserve(&mut self, count: usize) {
+        self.keys.reserve(&KeyInElement, count);
+    }
+
+    /// The key's entry and its bytes of memory, whether it has expired or not.
+    pub(crate) fn entry_and_size(&self, key: &[u8]) -> Option<(&Entry, usize)> {
+        self.entry(key).map(|entry| (entry, entry.memory_bytes()))
+    }
+
+    /// Calls `show` with about `count` entries from `cursor` on; see [`Table::scan`].
+    pub(crate) fn scan_entries<'k>(&'k self, cursor: u64, count: usize, show: impl FnMut(&'k Entry)) -> u64 {
+        self.keys.scan(&KeyInElement, cursor, count, show)
+    }
+
+    /// Takes the key's value out and leaves an empty one of the same type. `None` for a string in the key's
+    /// own block.
+    pub(crate) fn detach(&mut self, key: &[u8]) -> Option<HeaderValue> {
+        let mut detached = None;
+        self.change_entry(hash_of(key), key, |entry| {
+            detached = entry.header_value_mut().map(|value| {
+                let empty = value.empty();
+                std::mem::replace(value, empty)
+            });
+        });
+        detached
+    }
+
+    /// Takes the key out, with its value and expiry.
+    pub(crate) fn take(&mut self, key: &[u8]) -> Option<Entry> {
+        let hash = hash_of(key);
+        let entry = self.keys.remove(&KeyInElement, hash, |entry| entry.key() == key)?;
+        self.memory -= entry.memory_bytes();
+        self.index_expiry(hash, entry.expires_at_ms(), None);
+        self.index_field_expiry(hash, entry.next_field_expiry_ms(), None);
+        Some(entry)
+    }
+
+    /// Removes the key; `false` when it was missing.
+    pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
+        let Some(entry) = self.take(key) else { return false };
+        let bytes = bytes_to_free(&entry);
+        free_later(entry, bytes);
+        true
+    }
+
+    /// Removes all keys.
+    pub(crate) fn clear(&mut self) {
+        let before = std::mem::take(self);
+        let bytes = before.memory_bytes();
+        free_slot_later(before, bytes);
+    }
+
+    /// Renames `from` to `to`, with value and expiry; `false` when `from` is missing.
+    pub(crate) fn rename(&mut self, from: &[u8], to: &[u8]) -> bool {
+        let Some(entry) = self.take(from) else { return false };
+        self.put_renamed(entry, to);
+        true
+    }
+
+    /// Puts the entry in as `key`, whatever that held before.
+    pub(crate) fn put_renamed(&mut self, entry: Entry, key: &[u8]) {
+        self.remove(key);
+        self.insert_entry(hash_of(key), entry.renamed(key));
+    }
+}
+
+/// Bytes that count for a deferred free. 0 for a string: it is one allocation, which is freed at once however
+/// long it is.
+fn bytes_to_free(entry: &Entry) -> usize {
+    if entry.is_string() { 0 } else { entry.memory_bytes() }
+}
+
+/// The key's expiry after a write.
+fn expiry_after(expiry: Expiry, before: Option<u64>) -> Option<u64> {
+    match expiry {
+        Expiry::Clear => None,
+        Expiry::Keep => before,
+        Expiry::At(at_ms) => Some(expiry_as_logged(at_ms)),
+    }
+}
+
+/// Limits an expiry time to the range that the log's format can express and that images can tell from
+/// "never". So a key has the same expiry live and after a replay.
+pub(crate) fn expiry_as_logged(at_ms: u64) -> u64 {
+    at_ms.clamp(1, i64::MAX as u64)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,116 @@
+//! Moves of slots that a node knows nothing of, because an unclean failover has taken them out of its log.
+//! The registry still has them.
+
+use std::io;
+use std::path::PathBuf;
+
+use holdfast_ids::{DatabaseId, SlotId, SlotSequence};
+
+use super::{TransferError, change_as, delete_note, write_log};
+use crate::platform::files;
+use crate::rdb::Dialect;
+use crate::rdb::file::{Checksum, HEAD_BYTES, PartWriter};
+use crate::slots::notes::{MoveNote, ORDERED};
+use crate::slots::writers::WriterNumber;
+use crate::slots::{MoveState, Scratch};
+use crate::store::Store;
+
+/// Name of the files in `set-aside/`.
+const NAME: &str = "moved-slots";
+const PIECE_BYTES: usize = 1 << 20;
+
+/// Deletes the keys of those of `slots` that have moved to another shard. They are set aside first, because
+/// that shard may have lost them, too. `has_moved_out` is asked again while the slot is held. Returns the
+/// emptied slots and the RDB file with their keys; `None` if there was nothing to do.
+///
+/// # Errors
+/// When this node cannot write. The next call continues.
+pub fn finish_missed_moves(
+    store: &Store,
+    slots: impl Iterator<Item = SlotId>,
+    has_moved_out: &dyn Fn(SlotId) -> bool,
+) -> Result<Option<(Vec<SlotId>, PathBuf)>, TransferError> {
+    let is_left_behind = |id: &SlotId| {
+        store.slots().with(*id, |slot| slot.holds_keys() && slot.move_state() == MoveState::None)
+    };
+    let slots: Vec<SlotId> = slots.filter(is_left_behind).collect();
+    if slots.is_empty() {
+        return Ok(None);
+    }
+    let mut scratch = Scratch::default();
+    // A node that cannot go on would otherwise make a new file with each try.
+    change_as(store, slots[0], &mut scratch, |_| Ok(WriterNumber::MOVED_AWAY))?;
+    let file = set_aside(store, &slots).map_err(TransferError::SetAside)?;
+    for &id in &slots {
+        change_as(store, id, &mut scratch, |set| {
+            if !set.has_moving() && has_moved_out(id) {
+                set.flush_moving_data(id);
+                delete_note(set, id, ORDERED)?;
+            }
+            Ok(WriterNumber::MOVED_AWAY)
+        })?;
+    }
+    write_log(store)?;
+    Ok(Some((slots, file)))
+}
+
+/// Writes the keys of `slots` to a new RDB file in `set-aside/`, durably. One slot at a time is in memory.
+fn set_aside(store: &Store, slots: &[SlotId]) -> io::Result<PathBuf> {
+    let unfinished = store.directory().set_aside_dir().join(format!("{NAME}.new"));
+    let file = files::open_read_write(&unfinished)?;
+    file.set_len(0)?;
+    let (mut writer, mut end) = (PartWriter::new(Dialect::Redis), HEAD_BYTES as u64);
+    let mut append = |writer: &mut PartWriter| {
+        let bytes = std::mem::take(writer.bytes());
+        end += bytes.len() as u64;
+        file.write_all_at(&bytes, end - bytes.len() as u64)
+    };
+    for &id in slots {
+        store.slots().with(id, |slot| {
+            for (database, keys) in slot.databases().filter(|(id, _)| *id != DatabaseId::SYSTEM) {
+                keys.for_each(|key, value, expires_at_ms| writer.key(database.0, key, value, expires_at_ms));
+            }
+        });
+        append(&mut writer)?;
+    }
+    // The checksum begins with the head, which is known only now.
+    file.write_all_at(&writer.finish(), 0)?;
+    append(&mut writer)?;
+    let (mut checksum, mut piece) = (Checksum::default(), vec![0; PIECE_BYTES]);
+    for at in (0..end).step_by(PIECE_BYTES) {
+        let piece = &mut piece[..PIECE_BYTES.min((end - at) as usize)];
+        file.read_exact_at(piece, at)?;
+        checksum.add(piece);
+    }
+    file.write_all_at(&checksum.bytes(), end)?;
+    file.sync_all()?;
+    store.directory().set_aside(&unfinished, NAME).map_err(io::Error::other)
+}
+
+/// What a node lacks of slots that have moved to its shard.
+#[derive(Default, PartialEq, Eq, Debug)]
+pub struct LackingSlots {
+    /// It has not received these, or only a part of them.
+    pub not_received: Vec<SlotId>,
+    /// It has records of these, but no keys. They were empty, or have come back after an earlier time here.
+    pub empty: Vec<SlotId>,
+}
+
+impl LackingSlots {
+    /// Looks at these slots, which have moved to this node's shard. Waits for commands that hold them.
+    pub fn among(store: &Store, moved_in: &[SlotId]) -> Self {
+        let mut lacking = Self::default();
+        for &id in moved_in {
+            store.slots().with(id, |slot| {
+                let is_partial =
+                    matches!(MoveNote::of(slot.keyspace(DatabaseId::SYSTEM)), Some(MoveNote::In(_)));
+                if is_partial || slot.sequence() == SlotSequence::ZERO {
+                    lacking.not_received.push(id);
+                } else if !slot.holds_keys() {
+                    lacking.empty.push(id);
+                }
+            });
+        }
+        lacking
+    }
+}

@@ -1,0 +1,575 @@
+//! Moves slots between two shards, as far as the data of one node are concerned. Data that come in are
+//! written as records of this shard's log, like any other change, so that replicas, restarts and images need
+//! no special handling. Data that have left are deleted in the same way.
+//!
+//! This module does not decide who owns a slot. It makes sure that clients neither see nor change a slot
+//! while its owner is being decided. It deletes a slot's keys only when two conditions hold: a note among the
+//! slot's data says that it was moving ([`crate::slots::notes`]), and the caller's function, called while the
+//! slot is held, says that another shard owns it.
+
+pub mod missed;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use holdfast_ids::{DatabaseId, Lsn, ShardId, SlotId, SlotSequence};
+
+use crate::apply::ApplyError;
+use crate::checkpoint::image_format::{Entry, ImageDecoder, ImageError};
+use crate::log::AppendError;
+use crate::mutation::{DecodeError, DeleteReason, Expiry, Mutation, decode_body};
+use crate::platform::clock;
+use crate::platform::sabotage::{self, Switch};
+use crate::slots::notes::{MOVING, MoveNote, ORDERED, ordered_to};
+use crate::slots::writers::WriterNumber;
+use crate::slots::{LockedSlots, MoveState, Scratch, Slot};
+use crate::store::Store;
+use crate::types::value_format::VALUE_FORMAT_VERSION;
+
+/// Why a slot cannot move.
+#[derive(Debug, thiserror::Error)]
+pub enum TransferError {
+    /// The slot is moving already.
+    #[error("slot {0} is on its way already")]
+    Busy(SlotId),
+    /// The slot does not belong to the shard that offers it.
+    #[error("as far as this node knows, slot {0} does not belong to the shard that offers it")]
+    NotTheirs(SlotId),
+    /// The target has keys in the slot, from a time when an operator took the slot away without them.
+    #[error(
+        "the target still has keys in slot {0}, from before the slot was taken from it, and they may be the only copy. When it has no \
+         slots, CLUSTER FORGET of its shard's nodes sets them aside, and FLUSHALL there deletes them"
+    )]
+    HasKeys(SlotId),
+    /// A command holds the slot for long, for example a script.
+    #[error("slot {0} is in use by a command that takes long")]
+    InUse(SlotId),
+    /// An import fills this node, and relies on its slots.
+    #[error("slots cannot move while holdfast import fills the cluster: switch or cancel the import first")]
+    Filling,
+    /// This node is not the master of its shard, or a new master is being chosen.
+    #[error("this node does not lead its shard any more")]
+    NotMaster,
+    /// The log accepts no records.
+    #[error(transparent)]
+    Append(#[from] AppendError),
+    /// Keys that may be the only copy cannot be written to `set-aside/`.
+    #[error("the old keys of slots that have moved away cannot be set aside: {0}")]
+    SetAside(std::io::Error),
+    /// The received bytes are not an image.
+    #[error("image of a slot: {0}")]
+    Image(#[from] ImageError),
+    /// The slot was not announced, or its data have the format of another version.
+    #[error("slot {0} came unasked, or from another version")]
+    Unannounced(SlotId),
+    /// Records are missing between the newest one and the received one.
+    #[error("slot {slot}: record {found} came after {known}")]
+    Gap {
+        /// The slot.
+        slot: SlotId,
+        /// The newest record that this node has.
+        known: SlotSequence,
+        /// The record that was received.
+        found: SlotSequence,
+    },
+    /// A record cannot be read.
+    #[error("slot {slot}: {source}")]
+    Body {
+        /// The slot.
+        slot: SlotId,
+        /// Which mutation cannot be read, and why.
+        source: DecodeError,
+    },
+    /// The received data contradict those received before.
+    #[error("slot {slot}: {source}")]
+    Apply {
+        /// The slot.
+        slot: SlotId,
+        /// How they contradict.
+        source: ApplyError,
+    },
+}
+
+/// The owner of a slot, as far as this node knows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SlotOwner {
+    /// This node's shard.
+    ThisShard,
+    /// Another shard.
+    Another(ShardId),
+    /// No shard.
+    NoShard,
+    /// This node is moving the slot right now.
+    Undecided,
+}
+
+/// What happens to a slot's keys after a move has ended, by the slot's note and its owner.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum MoveCleanup {
+    /// The keys stay, the note is deleted.
+    Keep,
+    /// Keys and note are deleted.
+    Drop,
+    /// Keys and note stay, because the owner may not be decided yet.
+    Wait,
+}
+
+fn cleanup_for(noted: Option<MoveNote>, owner: SlotOwner) -> MoveCleanup {
+    match (noted, owner) {
+        (_, SlotOwner::Undecided) => MoveCleanup::Wait,
+        (Some(MoveNote::Out(to)), SlotOwner::Another(shard)) if to == shard => MoveCleanup::Drop,
+        // The slot did not go to that shard. If a third shard owns it now, an operator assigned it by hand,
+        // and that shard does not have these keys.
+        (Some(MoveNote::Out(_)), _) => MoveCleanup::Keep,
+        // The rest of the data never came. This also holds when an operator has assigned the slot to this
+        // shard meanwhile.
+        (Some(MoveNote::In(_)), _) => MoveCleanup::Drop,
+        (Some(MoveNote::Whole(_)), SlotOwner::ThisShard) | (None, _) => MoveCleanup::Keep,
+        (Some(MoveNote::Whole(from)), SlotOwner::Another(shard)) if from == shard => MoveCleanup::Drop,
+        // This shard may have owned the slot in between, and may have the only copy of these keys.
+        (Some(MoveNote::Whole(_)), SlotOwner::Another(_)) => MoveCleanup::Keep,
+        (Some(MoveNote::Whole(_)), SlotOwner::NoShard) => MoveCleanup::Wait,
+    }
+}
+
+/// Slots that come in from another shard; the target's side of a move.
+pub struct IncomingSlots {
+    from: ShardId,
+    /// By slot, the sequence of the source shard's newest record whose effect is here.
+    newest: BTreeMap<SlotId, SlotSequence>,
+    /// The notes say [`MoveNote::Whole`], so the data that are here survive if this shard gets the slots.
+    is_kept: bool,
+    decoder: ImageDecoder,
+    scratch: Scratch,
+}
+
+impl IncomingSlots {
+    /// Deletes the keys that an earlier move has left in the slots, and hides the incoming ones from clients.
+    /// `is_theirs` says whether a slot belongs to `from`. It is asked while the slot is locked: an offer may
+    /// come late, and the slot may have moved here meanwhile.
+    ///
+    /// # Errors
+    /// When one of the slots is moving already, is not theirs, or has other keys here, or this node cannot
+    /// write.
+    pub fn begin(
+        store: &Store,
+        from: ShardId,
+        slots: &[SlotId],
+        is_theirs: &dyn Fn(SlotId) -> bool,
+    ) -> Result<Self, TransferError> {
+        let (decoder, scratch) = (ImageDecoder::new(), Scratch::default());
+        let mut arrival = Self { from, newest: BTreeMap::new(), is_kept: false, decoder, scratch };
+        for &slot in slots {
+            let begun = store.slots().begin_arrival(slot, |held| match held.move_state() {
+                _ if store.slots().is_being_filled() => Err(TransferError::Filling),
+                MoveState::None if !is_theirs(slot) => Err(TransferError::NotTheirs(slot)),
+                MoveState::None
+                    if held.holds_keys()
+                        && MoveNote::of(held.keyspace(DatabaseId::SYSTEM)).is_none()
+                        && !sabotage::is_on(Switch::LeftoversKept) =>
+                {
+                    Err(TransferError::HasKeys(slot))
+                }
+                MoveState::None => Ok(()),
+                _ => Err(TransferError::Busy(slot)),
+            });
+            if let Err(error) = begun {
+                arrival.leave(store);
+                return Err(error);
+            }
+            arrival.newest.insert(slot, SlotSequence::ZERO);
+        }
+        for &slot in slots {
+            let begun = change(store, slot, &mut arrival.scratch, |set| {
+                set.flush_moving_data(slot);
+                // An order from the slot's last time here must not send it away again.
+                delete_note(set, slot, ORDERED)?;
+                note_move(set, slot, MoveNote::In(from))
+            });
+            if let Err(error) = begun {
+                arrival.leave(store);
+                return Err(error);
+            }
+        }
+        Ok(arrival)
+    }
+
+    /// The slots of this move.
+    pub fn slots(&self) -> impl Iterator<Item = SlotId> + '_ {
+        self.newest.keys().copied()
+    }
+
+    /// Loads a chunk of a slot's image.
+    ///
+    /// # Errors
+    /// When the chunk is damaged, out of order, or cannot be written.
+    pub fn take_image(&mut self, store: &Store, chunk: &[u8]) -> Result<(), TransferError> {
+        let header = crate::checkpoint::image_format::ChunkHeader::decode(chunk)?;
+        let (slot, sequence) = (header.stamp.slot, header.stamp.sequence);
+        if !self.newest.contains_key(&slot) || header.stamp.value_version != VALUE_FORMAT_VERSION {
+            return Err(TransferError::Unannounced(slot));
+        }
+        if header.index == 0 {
+            // The image may begin anew, because the slot was emptied while the image was made.
+            self.decoder.restart();
+        }
+        let decoder = &mut self.decoder;
+        change(store, slot, &mut self.scratch, |set| {
+            if header.index == 0 {
+                set.flush_moving_data(slot);
+            }
+            let mut failed = None;
+            decoder.push_chunk(chunk, |_, entry| {
+                // The source's own data in this slot (function libraries, notes) do not move with it.
+                if failed.is_none() && entry.database != DatabaseId::SYSTEM {
+                    failed = load(set, slot, entry).err();
+                }
+            })?;
+            failed.map_or(Ok(()), |source| Err(TransferError::Apply { slot, source }))
+        })?;
+        if header.last {
+            self.newest.insert(slot, sequence);
+            self.decoder.restart();
+        }
+        Ok(())
+    }
+
+    /// Applies the body of a record of the source shard's log. Skips a record that the slot's image covers.
+    ///
+    /// # Errors
+    /// When the record does not follow directly on the slot's newest one, or cannot be written.
+    pub fn take_record(
+        &mut self,
+        store: &Store,
+        slot: SlotId,
+        sequence: SlotSequence,
+        body: &[u8],
+    ) -> Result<(), TransferError> {
+        let known = *self.newest.get(&slot).ok_or(TransferError::Unannounced(slot))?;
+        if sequence <= known {
+            return Ok(());
+        }
+        if sequence != known.next() {
+            return Err(TransferError::Gap { slot, known, found: sequence });
+        }
+        change(store, slot, &mut self.scratch, |set| {
+            let (mut failed, mut database) = (None, DatabaseId::ZERO);
+            let read = decode_body(body, |mutation| match mutation {
+                Mutation::Database { database: next } => database = next,
+                _ if failed.is_some() || database == DatabaseId::SYSTEM => {}
+                mutation => {
+                    set.select(database);
+                    failed = set.try_mutate_in(slot, &mutation).err();
+                }
+            });
+            read.map_err(|source| TransferError::Body { slot, source })?;
+            failed.map_or(Ok(()), |source| Err(TransferError::Apply { slot, source }))
+        })?;
+        self.newest.insert(slot, sequence);
+        Ok(())
+    }
+
+    /// Call this when all but the latest writes of the slots are here. From now on the data are kept if this
+    /// shard gets the slots, even when a power cut prevents the rest from coming. New fencing tokens of the
+    /// slots will be above those in `tokens`.
+    ///
+    /// # Errors
+    /// When the notes cannot be written.
+    pub fn nearly_complete(&mut self, store: &Store, tokens: &[(SlotId, i64)]) -> Result<(), TransferError> {
+        for &(slot, given) in tokens {
+            if !self.newest.contains_key(&slot) {
+                return Err(TransferError::Unannounced(slot));
+            }
+            change(store, slot, &mut self.scratch, |set| {
+                set.raise_tokens(slot, given);
+                Ok(())
+            })?;
+        }
+        let slots: Vec<SlotId> = self.slots().filter(|_| !self.is_kept).collect();
+        for slot in slots {
+            let whole = MoveNote::Whole(self.from);
+            change(store, slot, &mut self.scratch, |set| note_move(set, slot, whole))?;
+        }
+        self.is_kept = true;
+        Ok(())
+    }
+
+    /// Call this when all data of the slots are here. Commands for the slots wait from now on. Returns the
+    /// LSN up to which the log has to be committed before the slots may become this shard's.
+    ///
+    /// # Errors
+    /// When the notes cannot be written.
+    pub fn complete(&mut self, store: &Store, tokens: &[(SlotId, i64)]) -> Result<Lsn, TransferError> {
+        self.nearly_complete(store, tokens)?;
+        self.hold(store);
+        write_log(store)
+    }
+
+    /// Commands for the slots wait from now on, because it is being decided whether they become this shard's.
+    pub fn hold(&self, store: &Store) {
+        self.slots().for_each(|slot| store.slots().set_move_state(slot, MoveState::ArrivedUndecided));
+    }
+
+    /// Ends [`Self::hold`]: the source serves the slots again, or the decision takes long. Clients are sent
+    /// to the source.
+    pub fn reopen(&self, store: &Store) {
+        self.slots().for_each(|slot| store.slots().set_move_state(slot, MoveState::Arriving));
+    }
+
+    /// Ends the move when it is certain that the slots stay with the source: deletes the data that came.
+    ///
+    /// # Errors
+    /// When this node cannot write. [`finish_old_moves`] deletes the data later.
+    pub fn give_up(&mut self, store: &Store) -> Result<(), TransferError> {
+        let slots: Vec<SlotId> = self.slots().collect();
+        let dropped = slots.iter().try_for_each(|&slot| {
+            change(store, slot, &mut self.scratch, |set| {
+                set.flush_moving_data(slot);
+                delete_note(set, slot, MOVING)
+            })
+        });
+        self.leave(store);
+        dropped
+    }
+
+    /// Opens the slots to commands. Call this when they belong to this shard and requests are routed
+    /// accordingly.
+    pub fn open(&self, store: &Store) {
+        self.slots().for_each(|slot| store.slots().open_arrived(slot));
+    }
+
+    /// Ends the move of slots that stay with the source. Their notes go on hiding what could not be deleted
+    /// here.
+    fn leave(&self, store: &Store) {
+        self.slots().for_each(|slot| store.slots().set_move_state(slot, MoveState::None));
+    }
+}
+
+/// Slots that go to another shard; the source's side of a move.
+pub struct OutgoingSlots {
+    slots: Vec<SlotId>,
+    /// How many of `slots` are closed, counted from the first. Opening touches only these, because a long
+    /// command may hold the others.
+    closed: AtomicUsize,
+}
+
+impl OutgoingSlots {
+    /// Notes that the slots are moving. Clients continue to use them. Also returns the LSN up to which the
+    /// log has to be committed before the slots may be handed over, so that a successor of this master knows
+    /// of the move.
+    ///
+    /// # Errors
+    /// When one of the slots is moving already, or this node cannot write.
+    pub fn begin(store: &Store, to: ShardId, slots: Vec<SlotId>) -> Result<(Self, Lsn), TransferError> {
+        let mut scratch = Scratch::default();
+        for &slot in &slots {
+            if store.slots().with(slot, |held| held.move_state() != MoveState::None) {
+                return Err(TransferError::Busy(slot));
+            }
+            change(store, slot, &mut scratch, |set| match store.slots().is_being_filled() {
+                true => Err(TransferError::Filling),
+                false => note_move(set, slot, MoveNote::Out(to)),
+            })?;
+        }
+        Ok((Self { slots, closed: AtomicUsize::new(0) }, write_log(store)?))
+    }
+
+    /// Closes the slots: commands for them wait from now on. Returns the end of the log, which has all of
+    /// their records, and for each slot a number above all fencing tokens that were given for it.
+    ///
+    /// # Errors
+    /// When commands hold the slots for long, or the log cannot be written. The slots are open again then.
+    pub fn close(&self, store: &Store) -> Result<(Lsn, Vec<(SlotId, i64)>), TransferError> {
+        /// How long to wait for slots that are in use, all of them together. Commands for the slots that are
+        /// closed already wait meanwhile.
+        const LOCKS_TIMEOUT: Duration = Duration::from_millis(20);
+        let began_ns = clock::monotonic_ns();
+        for &slot in self.slots.iter().filter(|_| !sabotage::is_on(Switch::MovingSlotsServed)) {
+            let waited = Duration::from_nanos(clock::monotonic_ns().saturating_sub(began_ns));
+            let left = LOCKS_TIMEOUT.saturating_sub(waited);
+            if !store.slots().try_set_move_state(slot, MoveState::Leaving, left) {
+                self.open(store);
+                return Err(TransferError::InUse(slot));
+            }
+            self.closed.fetch_add(1, Ordering::Relaxed);
+        }
+        let end = store.log().end().lsn;
+        if let Err(error) = store.log().write_up_to(end) {
+            self.open(store);
+            return Err(error.into());
+        }
+        Ok((end, self.tokens(store)))
+    }
+
+    /// For each slot, a number above all fencing tokens that were given for it until now.
+    pub fn tokens(&self, store: &Store) -> Vec<(SlotId, i64)> {
+        let epoch = store.log().epoch();
+        self.slots.iter().map(|&id| (id, store.slots().with(id, |slot| slot.next_token(epoch)))).collect()
+    }
+
+    /// Ends the move. Call this when its result is known and requests are routed accordingly. Calls `is_gone`
+    /// for each slot while the slot is held, and deletes the slot's keys when it returns `true`. Other slots
+    /// stay as they are.
+    ///
+    /// # Errors
+    /// When this node cannot write. The slots are open nevertheless, and [`finish_old_moves`] does the rest
+    /// later.
+    pub fn end(&self, store: &Store, is_gone: &dyn Fn(SlotId) -> bool) -> Result<(), TransferError> {
+        let mut scratch = Scratch::default();
+        let ended = self.slots.iter().try_for_each(|&slot| {
+            change_as(store, slot, &mut scratch, |set| {
+                let is_gone = is_gone(slot);
+                if is_gone {
+                    set.flush_moving_data(slot);
+                }
+                delete_note(set, slot, MOVING)?;
+                Ok(if is_gone { WriterNumber::MOVED_AWAY } else { WriterNumber::MOVING })
+            })
+        });
+        self.open(store);
+        ended?;
+        store.log().write_up_to(store.log().end().lsn)?;
+        Ok(())
+    }
+
+    /// Opens the slots to commands again.
+    pub fn open(&self, store: &Store) {
+        let closed = self.closed.swap(0, Ordering::Relaxed);
+        self.slots[..closed].iter().for_each(|&slot| store.slots().set_move_state(slot, MoveState::None));
+    }
+}
+
+/// Ends moves that an earlier master did not finish, for all slots that are not moving now. `owner` is called
+/// while the slot is held. It has to know every decision after which a slot was opened to commands here.
+/// Returns the number of slots that were emptied.
+///
+/// # Errors
+/// When this node cannot write. Some moves may be ended then; the next call continues.
+pub fn finish_old_moves(store: &Store, owner: &dyn Fn(SlotId) -> SlotOwner) -> Result<usize, TransferError> {
+    let (mut scratch, mut emptied) = (Scratch::default(), 0);
+    let is_over = |slot: &Slot| {
+        slot.move_state() == MoveState::None && slot.keyspace(DatabaseId::SYSTEM).contains(MOVING, 0)
+    };
+    for id in SlotId::all() {
+        if !store.slots().with(id, |slot| is_over(slot)) {
+            continue;
+        }
+        change_as(store, id, &mut scratch, |set| {
+            set.select(DatabaseId::SYSTEM);
+            let (noted, owner) = (MoveNote::of(set.notes(id)), owner(id));
+            let cleanup = cleanup_for(noted, owner);
+            if cleanup == MoveCleanup::Wait || set.move_state(id) != MoveState::None {
+                return Ok(WriterNumber::MOVING);
+            }
+            if cleanup == MoveCleanup::Drop {
+                set.flush_moving_data(id);
+                emptied += 1;
+            }
+            delete_note(set, id, MOVING)?;
+            Ok(match (noted, cleanup, owner) {
+                (Some(MoveNote::Out(_)), MoveCleanup::Drop, _) => WriterNumber::MOVED_AWAY,
+                (Some(MoveNote::Whole(_)), _, SlotOwner::ThisShard) => WriterNumber::MOVED_HERE,
+                _ => WriterNumber::MOVING,
+            })
+        })?;
+    }
+    store.log().write_up_to(store.log().end().lsn)?;
+    Ok(emptied)
+}
+
+/// Notes that the slot is to move to the shard `to`. Returns the LSN up to which the log has to be committed
+/// so that every later master finds the order.
+///
+/// # Errors
+/// When this node cannot write.
+pub fn note_order(store: &Store, slot: SlotId, to: ShardId) -> Result<Lsn, TransferError> {
+    let value = to.to_string().into_bytes().into();
+    let note = Mutation::SetString { key: ORDERED.into(), value, expiry: Expiry::Clear };
+    change(store, slot, &mut Scratch::default(), |set| write_note(set, slot, &note))?;
+    write_log(store)
+}
+
+/// Deletes the notes of [`note_order`]. Returns the LSN up to which the log has to be committed for that.
+///
+/// # Errors
+/// When this node cannot write. Some of the notes may be deleted then.
+pub fn delete_orders(store: &Store, slots: &[SlotId]) -> Result<Lsn, TransferError> {
+    let mut scratch = Scratch::default();
+    for &slot in slots {
+        change(store, slot, &mut scratch, |set| delete_note(set, slot, ORDERED))?;
+    }
+    write_log(store)
+}
+
+/// The slots with a note of [`note_order`], each with the shard that is to get it.
+pub fn noted_orders(store: &Store) -> Vec<(SlotId, ShardId)> {
+    let order =
+        |id| store.slots().with(id, |slot| Some((id, ordered_to(slot.keyspace(DatabaseId::SYSTEM))?)));
+    SlotId::all().filter_map(order).collect()
+}
+
+/// Writes all records that were appended. Returns the end of the log.
+pub(crate) fn write_log(store: &Store) -> Result<Lsn, TransferError> {
+    let end = store.log().end().lsn;
+    store.log().write_up_to(end)?;
+    Ok(end)
+}
+
+/// Changes a slot that is moving. Commits what was changed even when `work` fails, so that memory and log
+/// agree.
+fn change(
+    store: &Store,
+    slot: SlotId,
+    scratch: &mut Scratch,
+    work: impl FnOnce(&mut LockedSlots<'_>) -> Result<(), TransferError>,
+) -> Result<(), TransferError> {
+    change_as(store, slot, scratch, |set| work(set).map(|()| WriterNumber::MOVING))
+}
+
+/// As [`change`]. `work` returns what the record means for a reader of the log.
+pub(crate) fn change_as(
+    store: &Store,
+    slot: SlotId,
+    scratch: &mut Scratch,
+    work: impl FnOnce(&mut LockedSlots<'_>) -> Result<WriterNumber, TransferError>,
+) -> Result<(), TransferError> {
+    let mut set = store.lock_moving(slot, clock::wall_clock_ms(), scratch);
+    if !set.may_change() {
+        return Err(TransferError::NotMaster);
+    }
+    let worked = work(&mut set);
+    set.set_writer(*worked.as_ref().unwrap_or(&WriterNumber::MOVING));
+    set.commit()?;
+    worked.map(drop)
+}
+
+fn write_note(set: &mut LockedSlots<'_>, slot: SlotId, mutation: &Mutation<'_>) -> Result<(), TransferError> {
+    set.select(DatabaseId::SYSTEM);
+    let noted = set.try_mutate_in(slot, mutation);
+    set.select(DatabaseId::ZERO);
+    noted.map(|_| ()).map_err(|source| TransferError::Apply { slot, source })
+}
+
+/// Writes the note that says how the slot moves.
+fn note_move(set: &mut LockedSlots<'_>, slot: SlotId, moving: MoveNote) -> Result<(), TransferError> {
+    let value = moving.text().into_bytes().into();
+    write_note(set, slot, &Mutation::SetString { key: MOVING.into(), value, expiry: Expiry::Clear })
+}
+
+pub(crate) fn delete_note(set: &mut LockedSlots<'_>, slot: SlotId, key: &[u8]) -> Result<(), TransferError> {
+    write_note(set, slot, &Mutation::Delete { key: key.into(), reason: DeleteReason::Command })
+}
+
+fn load(set: &mut LockedSlots<'_>, slot: SlotId, entry: Entry<'_>) -> Result<(), ApplyError> {
+    let (key, value) = (entry.key.into(), entry.value.into());
+    set.select(entry.database);
+    let mutation = match entry.is_more {
+        true => Mutation::RestoreMore { key, value },
+        false => Mutation::Restore { key, value, expiry: entry.expiry_ms.map_or(Expiry::Clear, Expiry::At) },
+    };
+    set.try_mutate_in(slot, &mutation).map(|_| ())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,124 @@
+//! The 16384 slots, each under its own lock. Commands read and change them through a [`LockedSlots`]: it
+//! holds the locks of the slots that the command needs, applies the command's mutations, and appends the
+//! records to the log before it releases the locks. So the order of a slot's records in the log is the order
+//! of execution, and every change has its record. The modules are listed in layer order, lowest first.
+
+/// Subscribers to changes.
+mod observer;
+/// Counts of lookups.
+mod lookups;
+/// Counts of keys: of one slot, and in total.
+mod counts;
+/// Clients that watch the keys of one slot or are blocked on them.
+mod watch;
+/// Copies a slot as of one moment, step by step, while commands change it.
+pub(crate) mod copy;
+/// FORMAT: notes that a slot has because it moves between shards.
+pub(crate) mod notes;
+/// One slot.
+mod slot;
+/// All slots of a node.
+mod all_slots;
+/// Figures for INFO that no total keeps.
+mod survey;
+/// FORMAT: who has made a record.
+pub mod writers;
+/// What a command has changed and not committed yet.
+mod uncommitted;
+/// The changes of one command in one slot, encoded as log records.
+pub(crate) mod records;
+/// The locked slots of one command.
+mod set;
+/// Clients that watch the keys of these slots or are blocked on them.
+mod waiting_clients;
+/// Finds expired keys and fields.
+pub mod expiry;
+/// Prefetches the memory that a batch of requests or records will need.
+pub mod prefetch_batch;
+
+use holdfast_ids::{Lsn, SlotId};
+
+use crate::log::AppendError;
+use crate::types::ValueRef;
+pub use all_slots::Slots;
+pub use lookups::Lookups;
+pub use observer::{ChangeObserver, KeyEventListener};
+pub use set::{LockedSlots, NotHeld, Refusal, Scratch, SlotSize};
+pub use slot::{MoveState, ReplayError, Slot};
+pub use survey::{DatabaseSurvey, Survey};
+pub use waiting_clients::DatabaseKey;
+pub use watch::{QueuedClientRef, WatchFlag};
+
+/// A client that is blocked until a key holds something for it. Slots keep it in the key's queue; what it
+/// takes, and how it is answered, is known to the server alone.
+pub trait QueuedClient: Send + Sync {
+    /// The key was changed by a record of another node's log, so that no command on this node served the
+    /// client. The client must check the key itself.
+    fn recheck(&self);
+
+    /// Whether the client must also be notified when the key is deleted.
+    fn wants_deletion(&self) -> bool;
+
+    /// Whether it may be able to take something from this value, or must be told about it.
+    fn can_take(&self, value: Option<ValueRef<'_>>) -> bool;
+
+    /// The slot to which it moves the element, if it moves one (BLMOVE). That slot has to be held, too.
+    fn destination(&self) -> Option<SlotId>;
+
+    /// Takes from `key` what the client waits for. After [`Serving::Taken`] the caller must call
+    /// [`Self::finish`].
+    fn serve(&self, data: &mut LockedSlots<'_>, key: &[u8]) -> Serving;
+
+    /// Answers the client: the change was committed in this era of the log, or could not be.
+    fn finish(&self, committed: &Result<Lsn, AppendError>, era: u64);
+}
+
+/// What came of [`QueuedClient::serve`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Serving {
+    /// The client has its reply, which may be an error.
+    Taken,
+    /// There was nothing for it. It waits on.
+    Nothing,
+    /// It no longer waits.
+    Gone,
+}
+
+/// A blocked client for tests of the queues.
+#[cfg(test)]
+pub(crate) mod testing {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    /// Counts how often it is told to check its key, and takes nothing.
+    #[derive(Default)]
+    pub struct Client {
+        pub wants_deletion: bool,
+        pub looks: AtomicUsize,
+    }
+
+    impl QueuedClient for Client {
+        fn recheck(&self) {
+            self.looks.fetch_add(1, Ordering::Relaxed);
+        }
+
+        fn wants_deletion(&self) -> bool {
+            self.wants_deletion
+        }
+
+        fn can_take(&self, _: Option<ValueRef<'_>>) -> bool {
+            false
+        }
+
+        fn destination(&self) -> Option<SlotId> {
+            None
+        }
+
+        fn serve(&self, _: &mut LockedSlots<'_>, _: &[u8]) -> Serving {
+            Serving::Nothing
+        }
+
+        fn finish(&self, _: &Result<Lsn, AppendError>, _: u64) {}
+    }
+}

@@ -1,0 +1,177 @@
+//! The changes of one command, transaction or script in one slot, encoded as the records that its commit
+//! appends. This is one record, unless its body would exceed the log's record size. Several records of a
+//! command form a group, which counts as a whole or not at all.
+
+use holdfast_ids::{DatabaseId, Epoch, SlotId, SlotSequence};
+
+use super::writers::{self, WriterNumber};
+use crate::log::{MORE_FOLLOWS, RECORD_HEADER_SIZE, RecordHeader, RecordKind, finish_record};
+use crate::mutation::split::split_mutation;
+use crate::mutation::{BodyBuilder, Mutation};
+use crate::platform::sabotage::{self, Switch};
+
+/// The records of one slot. Space for the record's header is left in front of each body, so that finishing a
+/// record moves no bytes. The memory is reused from command to command.
+pub(crate) struct SlotRecords {
+    /// Bodies of the records before the last one, in order.
+    full: Vec<Vec<u8>>,
+    last: BodyBuilder,
+    /// The database of the last record's newest mutation.
+    database: DatabaseId,
+}
+
+impl Default for SlotRecords {
+    fn default() -> Self {
+        let last = BodyBuilder::with_header_space(RECORD_HEADER_SIZE);
+        Self { full: Vec::new(), last, database: DatabaseId::ZERO }
+    }
+}
+
+/// How far the last record was before a mutation was added.
+#[derive(Clone, Copy)]
+struct Mark {
+    length: usize,
+    count: u32,
+    database: DatabaseId,
+}
+
+/// Header fields that all records of a command share.
+#[derive(Clone, Copy)]
+pub(crate) struct Stamp {
+    pub(crate) epoch: Epoch,
+    pub(crate) wall_clock_ms: u64,
+    pub(crate) writer: WriterNumber,
+}
+
+impl SlotRecords {
+    /// Adds a mutation of this database. When it would make the record exceed `record_size`, it begins a new
+    /// record, or is divided among several.
+    pub(crate) fn push(&mut self, database: DatabaseId, mutation: &Mutation<'_>, record_size: usize) {
+        // The value of a large collection that moves to another slot can exceed the 4 GiB that one field of a
+        // record can hold.
+        if matches!(mutation, Mutation::Restore { value, .. } if value.len() > record_size) {
+            return self.push_split(database, mutation, record_size);
+        }
+        let before = self.mark();
+        self.put(database, mutation);
+        if before.count > 0 && sabotage::is_on(Switch::ChangesLoggedSeparately) {
+            self.undo_push(before);
+            self.full.push(self.last.take());
+            self.database = DatabaseId::ZERO;
+            return self.put(database, mutation);
+        }
+        if self.last.len() > record_size {
+            self.undo_push(before);
+            self.push_split(database, mutation, record_size);
+        }
+    }
+
+    /// Adds a writer's note to the first record, or as a record before it.
+    #[cold]
+    pub(crate) fn push_writer(&mut self, key: &[u8], record_size: usize) {
+        let (select, note) = (Mutation::Database { database: DatabaseId::SYSTEM }, writers::note(key));
+        if self.full.is_empty() && self.last.len() + select.bytes_max() + note.bytes_max() <= record_size {
+            return self.put(DatabaseId::SYSTEM, &note);
+        }
+        let mut first = BodyBuilder::with_header_space(RECORD_HEADER_SIZE);
+        first.push(&select);
+        first.push(&note);
+        self.full.insert(0, first.take());
+    }
+
+    fn put(&mut self, database: DatabaseId, mutation: &Mutation<'_>) {
+        if database != self.database {
+            self.select(database);
+        }
+        self.last.push(mutation);
+    }
+
+    #[cold]
+    fn select(&mut self, database: DatabaseId) {
+        self.last.push(&Mutation::Database { database });
+        self.database = database;
+    }
+
+    fn mark(&self) -> Mark {
+        Mark { length: self.last.len(), count: self.last.count(), database: self.database }
+    }
+
+    fn undo_push(&mut self, before: Mark) {
+        self.last.truncate_to(before.length, before.count);
+        self.database = before.database;
+    }
+
+    #[cold]
+    fn push_split(&mut self, database: DatabaseId, mutation: &Mutation<'_>, record_size: usize) {
+        split_mutation(mutation, record_size.saturating_sub(RECORD_HEADER_SIZE), &mut |part| {
+            let before = self.mark();
+            self.put(database, part);
+            if self.last.len() > record_size && before.count > 0 {
+                self.undo_push(before);
+                self.full.push(self.last.take());
+                self.database = DatabaseId::ZERO;
+                self.put(database, part);
+            }
+        });
+    }
+
+    /// Whether there are no changes.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.last.is_empty()
+    }
+
+    /// Number of records.
+    pub(crate) fn count(&self) -> usize {
+        self.full.len() + usize::from(!self.is_empty())
+    }
+
+    /// Finishes the record when there is exactly one.
+    pub(crate) fn finish_one(&mut self, slot: SlotId, sequence: SlotSequence, stamp: Stamp) -> &mut [u8] {
+        debug_assert_eq!(self.count(), 1);
+        let record = self.last.finish_with_header_space();
+        finish_record(record, &header(slot, sequence, stamp, false));
+        record
+    }
+
+    /// Finishes all records. They get the sequence numbers after `sequence`, which is set to the last one.
+    /// `left` is the number of records that the command has yet to finish, in this slot and the following
+    /// ones.
+    pub(crate) fn finish(
+        &mut self,
+        slot: SlotId,
+        sequence: &mut SlotSequence,
+        stamp: Stamp,
+        left: &mut usize,
+    ) {
+        let last = self.last.finish_with_header_space();
+        for record in self.full.iter_mut().map(Vec::as_mut_slice).chain([last]) {
+            *left -= 1;
+            *sequence = sequence.next();
+            finish_record(record, &header(slot, *sequence, stamp, *left > 0));
+        }
+    }
+
+    /// The finished records, after [`Self::finish`].
+    pub(crate) fn finished(&mut self) -> impl Iterator<Item = &mut [u8]> {
+        self.full.iter_mut().map(Vec::as_mut_slice).chain([self.last.finished()])
+    }
+
+    /// Removes all records. Keeps a bounded amount of memory for the next command.
+    pub(crate) fn clear(&mut self) {
+        self.full.clear();
+        self.last.clear();
+        self.database = DatabaseId::ZERO;
+    }
+}
+
+fn header(slot: SlotId, sequence: SlotSequence, stamp: Stamp, more_follow: bool) -> RecordHeader {
+    let more_follow = more_follow && !sabotage::is_on(Switch::ChangesLoggedSeparately);
+    RecordHeader {
+        kind: RecordKind::Mutations,
+        flags: stamp.writer.flags() | if more_follow { MORE_FOLLOWS } else { 0 },
+        slot,
+        epoch: stamp.epoch,
+        sequence,
+        wall_clock_ms: stamp.wall_clock_ms,
+    }
+}

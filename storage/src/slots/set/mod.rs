@@ -1,0 +1,565 @@
+//! [`LockedSlots`]: the locked slots of one command, through which it reads and changes them.
+
+/// Whether the log's disk has space for a change.
+mod room;
+/// How a command changes them.
+mod changes;
+/// Changes of whole values.
+mod whole_values;
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use parking_lot::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
+use smallvec::SmallVec;
+
+use super::all_slots::Slots;
+use super::copy::CopyNumber;
+use super::lookups::Lookups;
+use super::notes;
+use super::observer::KeyEventListener;
+use super::records::SlotRecords;
+use super::slot::{MoveState, Slot};
+pub use super::uncommitted::Refusal;
+use super::uncommitted::Uncommitted;
+use crate::keyspace::{ExpiredFields, Keyspace};
+use crate::log::Log;
+use crate::types::ValueRef;
+
+/// Number of slots for which a worker keeps the records' memory from one command to the next. Each may keep
+/// some ten kilobytes.
+const KEPT_SLOTS: usize = 64;
+
+/// Memory that a worker reuses from command to command.
+#[derive(Default)]
+pub struct Scratch {
+    /// The records of each held slot, at the same index as the slot. There may be more, which are empty.
+    records: Vec<SlotRecords>,
+    uncommitted: Uncommitted,
+    /// Keys that the command has changed and on which clients are blocked, each once.
+    pub(super) changed_keys: VecDeque<(DatabaseId, Box<[u8]>)>,
+}
+
+impl Scratch {
+    /// Provides records for this many slots.
+    #[inline]
+    fn make_room(&mut self, slots: usize) {
+        if !(slots..=KEPT_SLOTS).contains(&self.records.len()) {
+            self.resize(slots);
+        }
+    }
+
+    #[cold]
+    fn resize(&mut self, slots: usize) {
+        let count = self.records.len().clamp(slots, slots.max(KEPT_SLOTS));
+        self.records.resize_with(count, SlotRecords::default);
+    }
+}
+
+pub(super) struct Held<'a> {
+    id: SlotId,
+    pub(super) slot: MutexGuard<'a, Slot>,
+}
+
+impl<'a> Held<'a> {
+    fn lock(slots: &'a Slots, id: SlotId) -> Self {
+        Self { id, slot: slots.slots[id.index()].lock() }
+    }
+
+    #[cold]
+    fn lock_several(slots: &'a Slots, ids: &[SlotId]) -> SmallVec<[Self; 1]> {
+        ids.iter().map(|&id| Self::lock(slots, id)).collect()
+    }
+}
+
+/// The locked slots of one command, transaction or script. Reads see the state as of `now_ms`: keys that have
+/// expired by then are hidden. Mutations are applied at once; [`LockedSlots::commit`] logs them, all or
+/// nothing.
+///
+/// Every request makes one and moves it. So it has no field that takes work to create or to drop, except for
+/// the locks.
+pub struct LockedSlots<'a> {
+    slots: &'a Slots,
+    log: &'a Log,
+    pub(super) held: SmallVec<[Held<'a>; 1]>,
+    pub(super) scratch: &'a mut Scratch,
+    now_ms: u64,
+    /// The database that the command uses.
+    pub(super) database: DatabaseId,
+    /// The newest LSN of the slots that were read without being held.
+    visited_lsn: Cell<Lsn>,
+    lookups: Cell<Lookups>,
+    /// Whether commands may change the slots ([`Slots::close_to_commands`]).
+    may_change: bool,
+    /// A change of the present command was refused. Its further changes are ignored.
+    refused: Option<Refusal>,
+    /// The present command may be refused, because it has changed nothing yet.
+    may_refuse: bool,
+    /// The command has changed something that is not in the log yet.
+    has_changes: bool,
+    listener: Option<&'a dyn KeyEventListener>,
+    /// Released after the slots.
+    multi_slot_lock: MultiSlotLock<'a>,
+}
+
+// Up to this size it is moved without a call of `memcpy`.
+const _: () = assert!(size_of::<LockedSlots<'static>>() <= 128);
+
+/// Held by a command that locks several slots. Commands lock their slots in ascending order, so that two of
+/// them cannot block each other. A script locks slots in any order while it runs, so no other command may
+/// hold one slot and wait for another meanwhile.
+enum MultiSlotLock<'a> {
+    /// The command holds at most one slot.
+    None,
+    Shared(#[allow(dead_code, reason = "held")] RwLockReadGuard<'a, ()>),
+    Exclusive(#[allow(dead_code, reason = "held")] RwLockWriteGuard<'a, ()>),
+}
+
+/// How much a slot holds.
+#[derive(Clone, Copy, Debug)]
+pub struct SlotSize {
+    /// Number of keys that clients see.
+    pub keys: u64,
+    /// Bytes of memory of keys, values and indexes.
+    pub memory_bytes: u64,
+}
+
+/// Why a command does not hold a slot ([`LockedSlots::hold_if`]).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NotHeld {
+    /// This node does not serve it.
+    NotServed,
+    /// Another command may be waiting for a slot that this one holds. Or the slot is being handed over to
+    /// another shard: a command waits for the end of that by being run again, but this one has changed
+    /// something.
+    Busy,
+}
+
+impl Slots {
+    /// Whether [`Self::lock`], or [`Self::lock_for_script`], would get all these slots without waiting, as of
+    /// now.
+    pub fn are_unlocked(&self, ids: &[SlotId], for_script: bool) -> bool {
+        let is_multi_slot_lock_free = match for_script {
+            true => self.multi_slot_lock.try_write().is_some(),
+            false => ids.len() < 2 || self.multi_slot_lock.try_read().is_some(),
+        };
+        is_multi_slot_lock_free && ids.iter().all(|id| self.slots[id.index()].try_lock().is_some())
+    }
+
+    /// Locks the slots for one command that runs at wall-clock time `now_ms`. `ids` must be ascending,
+    /// without duplicates.
+    pub fn lock<'a>(
+        &'a self,
+        ids: &[SlotId],
+        now_ms: u64,
+        log: &'a Log,
+        scratch: &'a mut Scratch,
+    ) -> LockedSlots<'a> {
+        let multi_slot_lock = if ids.len() > 1 {
+            MultiSlotLock::Shared(self.multi_slot_lock.read())
+        } else {
+            MultiSlotLock::None
+        };
+        LockedSlots::lock(self, multi_slot_lock, ids, now_ms, log, scratch)
+    }
+
+    /// Locks a slot for the code that moves it between shards, which may change the slot during its move.
+    pub(crate) fn lock_moving<'a>(
+        &'a self,
+        id: SlotId,
+        now_ms: u64,
+        log: &'a Log,
+        scratch: &'a mut Scratch,
+    ) -> LockedSlots<'a> {
+        let mut set = LockedSlots::lock(self, MultiSlotLock::None, &[id], now_ms, log, scratch);
+        set.allow_changes_while_moving();
+        set
+    }
+
+    /// As [`Self::lock`], for a script, which may lock more slots while it runs ([`LockedSlots::hold`]).
+    /// Meanwhile no other command holds more than one slot.
+    pub fn lock_for_script<'a>(
+        &'a self,
+        ids: &[SlotId],
+        now_ms: u64,
+        log: &'a Log,
+        scratch: &'a mut Scratch,
+    ) -> LockedSlots<'a> {
+        LockedSlots::lock(
+            self,
+            MultiSlotLock::Exclusive(self.multi_slot_lock.write()),
+            ids,
+            now_ms,
+            log,
+            scratch,
+        )
+    }
+}
+
+impl<'a> LockedSlots<'a> {
+    /// See [`Slots::lock`].
+    fn lock(
+        slots: &'a Slots,
+        multi_slot_lock: MultiSlotLock<'a>,
+        ids: &[SlotId],
+        now_ms: u64,
+        log: &'a Log,
+        scratch: &'a mut Scratch,
+    ) -> Self {
+        debug_assert!(
+            ids.is_sorted_by(|a, b| a < b),
+            "slots are locked in order, or two commands could block each other"
+        );
+        scratch.make_room(ids.len());
+        let held = match *ids {
+            [id] => SmallVec::from_buf([Held::lock(slots, id)]),
+            _ => Held::lock_several(slots, ids),
+        };
+        // Read under the locks, because [`Slots::close_to_commands`] waits for these locks.
+        let makes_commands_wait = |held: &Held<'_>| held.slot.move_state.makes_commands_wait(ids.len() == 1);
+        let may_change = slots.are_open_to_commands() && !held.iter().any(makes_commands_wait);
+        Self {
+            slots,
+            log,
+            held,
+            scratch,
+            now_ms,
+            database: DatabaseId::ZERO,
+            visited_lsn: Cell::default(),
+            lookups: Cell::default(),
+            may_change,
+            refused: None,
+            may_refuse: false,
+            has_changes: false,
+            listener: None,
+            multi_slot_lock,
+        }
+    }
+
+    /// Notifies `listener` of everything the command does from here on.
+    pub fn set_listener(&mut self, listener: &'a dyn KeyEventListener) {
+        self.listener = Some(listener);
+    }
+}
+
+impl LockedSlots<'_> {
+    /// A command begins. The subscriber attributes the changes that follow to it. If the log's disk has no
+    /// space for them, they are refused ([`Self::take_refusal`]).
+    #[inline]
+    pub fn begin(&mut self, request: &[&[u8]]) {
+        self.may_refuse = true;
+        if let Some(listener) = self.listener {
+            listener.begins(request);
+        }
+    }
+
+    /// Selects the database for all further calls; it is database 0 at first.
+    pub fn select(&mut self, database: DatabaseId) {
+        self.database = database;
+    }
+
+    /// The selected database.
+    pub fn database(&self) -> DatabaseId {
+        self.database
+    }
+
+    /// The command's wall-clock time, in milliseconds since 1970.
+    pub fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// See [`Slots::is_being_filled`].
+    pub fn is_being_filled(&self) -> bool {
+        self.slots.is_being_filled()
+    }
+
+    /// Sets the time for the commands that follow, and for the records.
+    pub fn set_now_ms(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+    }
+
+    /// The held slots, ascending.
+    pub fn ids(&self) -> impl Iterator<Item = SlotId> + '_ {
+        self.held.iter().map(|held| held.id)
+    }
+
+    fn position(&self, id: SlotId) -> Option<usize> {
+        self.held.binary_search_by_key(&id, |held| held.id).ok()
+    }
+
+    #[inline]
+    pub(super) fn position_of_key(&self, key: &[u8]) -> usize {
+        if self.held.len() == 1 {
+            debug_assert_eq!(
+                self.held[0].id,
+                SlotId::of_key(key),
+                "a command touches only the keys it declares"
+            );
+            return 0;
+        }
+        self.position_among_several(key)
+    }
+
+    #[cold]
+    fn position_among_several(&self, key: &[u8]) -> usize {
+        self.position(SlotId::of_key(key)).expect("a command touches only the keys it declares")
+    }
+
+    /// The keys of the slot of `key`. The command must hold that slot.
+    pub fn keyspace(&self, key: &[u8]) -> &Keyspace {
+        self.held[self.position_of_key(key)].slot.keyspace(self.database)
+    }
+
+    /// The value of `key`, or `None` when it is missing or has expired. Counts as a use of the key.
+    pub fn get(&self, key: &[u8]) -> Option<ValueRef<'_>> {
+        self.count_lookup(key, self.keyspace(key).get(key, self.now_ms))
+    }
+
+    /// As [`Self::get`], but does not count as a use of the key.
+    pub fn peek(&self, key: &[u8]) -> Option<ValueRef<'_>> {
+        self.count_lookup(key, self.keyspace(key).peek(key, self.now_ms))
+    }
+
+    fn count_lookup<'v>(&self, key: &[u8], value: Option<ValueRef<'v>>) -> Option<ValueRef<'v>> {
+        let mut lookups = self.lookups.get();
+        match value {
+            Some(_) => lookups.found += 1,
+            None => {
+                lookups.missed += 1;
+                if let Some(listener) = self.listener {
+                    listener.missed(self.database, key);
+                }
+            }
+        }
+        self.lookups.set(lookups);
+        value
+    }
+
+    /// How many lookups by [`Self::get`] and [`Self::peek`] found a key so far, and how many did not.
+    pub fn lookups(&self) -> Lookups {
+        self.lookups.get()
+    }
+
+    /// When `key` expires, in milliseconds since 1970; `None` when it does not expire, is missing or has
+    /// expired.
+    pub fn expiry_ms(&self, key: &[u8]) -> Option<u64> {
+        self.keyspace(key).expiry_ms(key).filter(|&at_ms| at_ms > self.now_ms)
+    }
+
+    /// Adds expired keys of a held slot to `out`, until it has `limit`; the caller deletes them.
+    pub fn take_expired(&mut self, id: SlotId, limit: usize, out: &mut Vec<Box<[u8]>>) {
+        let position = self.position(id).expect("a command touches only the slots it holds");
+        self.held[position].slot.keyspace(self.database).collect_expired(self.now_ms, limit, out);
+    }
+
+    /// Adds expired fields of a held slot's hashes to `out`, up to `limit` fields; the caller deletes them.
+    pub fn take_expired_fields(&mut self, id: SlotId, limit: usize, out: &mut Vec<ExpiredFields>) {
+        let position = self.position(id).expect("a command touches only the slots it holds");
+        let keys = self.held[position].slot.keyspace(self.database);
+        keys.collect_expired_fields(self.now_ms, limit, out);
+    }
+
+    /// Runs `work` on a slot's keys, as clients see them. A slot that is not held is locked for the duration
+    /// of `work`. A command that holds slots may visit only those, unless it is a script; otherwise two
+    /// commands could block each other.
+    pub fn visit<R>(&self, id: SlotId, work: impl FnOnce(&Keyspace) -> R) -> R {
+        match self.position(id) {
+            Some(position) => work(self.held[position].slot.visible_keys(self.database)),
+            None => self.visit_unheld(id, |slot| work(slot.visible_keys(self.database))),
+        }
+    }
+
+    /// As [`Self::visit`]. `None` while the slot is coming in from another shard, and its keys are hidden.
+    pub fn visit_if_shown<R>(&self, id: SlotId, work: impl FnOnce(&Keyspace) -> R) -> Option<R> {
+        let if_shown = |slot: &Slot| (!slot.is_hidden()).then(|| work(slot.keyspace(self.database)));
+        match self.position(id) {
+            Some(position) => if_shown(&self.held[position].slot),
+            None => self.visit_unheld(id, if_shown),
+        }
+    }
+
+    /// How much a slot holds in all databases. It is visited as by [`Self::visit`].
+    pub fn size_of(&self, id: SlotId) -> SlotSize {
+        let size = |slot: &Slot| {
+            let selectable = slot.databases().filter(|(database, _)| database.is_selectable());
+            let keys = selectable.map(|(database, _)| slot.visible_keys(database).len() as u64).sum();
+            SlotSize { keys, memory_bytes: slot.memory_bytes() as u64 }
+        };
+        match self.position(id) {
+            Some(position) => size(&self.held[position].slot),
+            None => self.visit_unheld(id, size),
+        }
+    }
+
+    /// Locks a slot that is not held, for the duration of `work`.
+    fn visit_unheld<R>(&self, id: SlotId, work: impl FnOnce(&Slot) -> R) -> R {
+        let may_wait = self.held.is_empty() || self.may_hold_any();
+        assert!(may_wait, "{id:?} is visited while other slots are held");
+        self.slots.with(id, |slot| {
+            self.visited_lsn.set(self.visited_lsn.get().max(slot.newest_lsn));
+            work(slot)
+        })
+    }
+
+    /// Number of the database's keys in all slots, including what this command has changed so far.
+    pub fn key_count(&self) -> u64 {
+        let uncounted: i64 = self.held.iter().map(|held| held.slot.uncounted_keys(self.database)).sum();
+        self.slots.counts_of(self.database).0.saturating_add_signed(uncounted)
+    }
+
+    /// The command has seen data that were changed or read at this LSN: its reply has to wait for it.
+    pub fn note_shown_lsn(&self, lsn: Lsn) {
+        self.visited_lsn.set(self.visited_lsn.get().max(lsn));
+    }
+
+    /// Allows changes although the slot is moving between two shards: for the code that moves it.
+    pub(super) fn allow_changes_while_moving(&mut self) {
+        self.may_change = self.slots.are_open_to_commands();
+    }
+
+    /// A number that depends only on what the slot's databases hold. A slot that is not held is locked
+    /// meanwhile.
+    pub fn digest(&self, id: SlotId) -> u64 {
+        match self.position(id) {
+            Some(position) => self.held[position].slot.digest(),
+            None => self.visit_unheld(id, Slot::digest),
+        }
+    }
+
+    /// Locks one more slot. Returns `false` when another command may be waiting for one that this command
+    /// holds; see [`Self::hold_if`].
+    pub fn hold(&mut self, id: SlotId) -> bool {
+        self.hold_if(id, || true).is_ok()
+    }
+
+    /// Locks one more slot, if this node serves it. `is_served` is asked when the slot is locked, after which
+    /// the answer stays the same.
+    ///
+    /// # Errors
+    /// Why the slot is not held. The others still are.
+    pub fn hold_if(&mut self, id: SlotId, is_served: impl FnOnce() -> bool) -> Result<(), NotHeld> {
+        let Err(place) = self.held.binary_search_by_key(&id, |held| held.id) else { return Ok(()) };
+        if !self.held.is_empty() && !self.lock_multi_slot_lock() {
+            return Err(NotHeld::Busy);
+        }
+        let added = Held::lock(self.slots, id);
+        if !is_served() {
+            return Err(NotHeld::NotServed);
+        }
+        let makes_commands_wait = added.slot.move_state.makes_commands_wait(true);
+        if makes_commands_wait && self.has_changes {
+            return Err(NotHeld::Busy);
+        }
+        // Empty records from behind those of the held slots move to the new slot's place.
+        let last = self.held.len();
+        self.scratch.make_room(last + 1);
+        self.scratch.records[place..=last].rotate_right(1);
+        self.held.insert(place, added);
+        if !self.may_hold_any() {
+            // This is the command's first slot. [`Slots::close_to_commands`] did not wait for this command if
+            // it ran before this lock.
+            self.may_change = self.slots.are_open_to_commands();
+        }
+        self.may_change &= !makes_commands_wait;
+        Ok(())
+    }
+
+    /// Whether the command may lock slots in any order: it has begun as a script
+    /// ([`Slots::lock_for_script`]), or has come to a second slot since.
+    pub fn may_hold_any(&self) -> bool {
+        matches!(self.multi_slot_lock, MultiSlotLock::Exclusive(_))
+    }
+
+    /// Gets the lock for [`Self::may_hold_any`] while the command holds slots. It does not wait for long,
+    /// because the command that has the lock may be waiting for one of these slots.
+    fn lock_multi_slot_lock(&mut self) -> bool {
+        const TIMEOUT: Duration = Duration::from_millis(100);
+        if !self.may_hold_any() {
+            // A shared lock of its own would be in the way.
+            self.multi_slot_lock = MultiSlotLock::None;
+            let Some(lock) = self.slots.multi_slot_lock.try_write_for(TIMEOUT) else { return false };
+            self.multi_slot_lock = MultiSlotLock::Exclusive(lock);
+        }
+        true
+    }
+
+    /// The LSN for which a reply that shows the held slots has to wait, when the command has changed nothing.
+    pub fn newest_lsn(&self) -> Lsn {
+        self.held.iter().map(|held| held.slot.newest_lsn).max().unwrap_or_default()
+    }
+
+    /// The log's era ([`Positions::era`](crate::log::Positions::era)).
+    pub fn era(&self) -> u64 {
+        self.log.positions().era()
+    }
+
+    /// The point for which a reply that shows the held slots has to wait, when the command has changed
+    /// nothing.
+    pub fn reply_point(&self) -> crate::log::ReplyPoint {
+        crate::log::ReplyPoint { lsn: self.newest_lsn(), era: self.era() }
+    }
+
+    /// A number greater than all that any master of any shard has given for the slot of `key`. It consists of
+    /// the epoch and the number of the slot's next record, which the caller has to write. A restart does not
+    /// always begin a new epoch, so that record has to be durable before a client sees the number.
+    pub fn fencing_token(&self, key: &[u8]) -> i64 {
+        self.held[self.position_of_key(key)].slot.next_token(self.log.epoch())
+    }
+
+    /// A held slot's keys in [`DatabaseId::SYSTEM`].
+    pub(crate) fn notes(&self, id: SlotId) -> &Keyspace {
+        let position = self.position(id).expect("a command touches only the slots it holds");
+        self.held[position].slot.keyspace(DatabaseId::SYSTEM)
+    }
+
+    /// Whether and how a held slot moves between two shards; [`MoveState::None`] for a slot that is not held.
+    pub(crate) fn move_state(&self, id: SlotId) -> MoveState {
+        self.position(id).map_or(MoveState::None, |position| self.held[position].slot.move_state)
+    }
+
+    /// Whether a held slot is coming in from another shard. A command that holds others, too, takes it as
+    /// empty.
+    pub fn has_arriving(&self) -> bool {
+        self.held.iter().any(|held| held.slot.move_state == MoveState::Arriving)
+    }
+
+    /// Whether a held slot is on its way to or from another shard, or has not been cleaned up since.
+    pub fn has_moving(&self) -> bool {
+        let has_note = |slot: &Slot| slot.keyspace(DatabaseId::SYSTEM).contains(notes::MOVING, 0);
+        self.held.iter().any(|held| held.slot.move_state != MoveState::None || has_note(&held.slot))
+    }
+
+    /// Begins a copy of each held slot that is not empty.
+    pub(crate) fn begin_copies(&mut self) -> Vec<(SlotId, CopyNumber)> {
+        let has_data = |held: &&mut Held<'_>| held.slot.databases().any(|(_, keys)| !keys.is_empty());
+        self.held.iter_mut().filter(has_data).map(|held| (held.id, held.slot.begin_copy())).collect()
+    }
+
+    /// Whether this slot is held.
+    pub fn holds(&self, id: SlotId) -> bool {
+        self.position(id).is_some()
+    }
+
+    /// Whether the held slots have keys that expire, in the selected database.
+    pub fn has_volatile_keys(&self) -> bool {
+        self.held.iter().any(|held| held.slot.keyspace(self.database).volatile_len() > 0)
+    }
+}
+
+impl Drop for LockedSlots<'_> {
+    fn drop(&mut self) {
+        debug_assert!(
+            !self.has_changes || std::thread::panicking(),
+            "a command changed slots and did not commit"
+        );
+        // Blocked clients that the command did not serve stay blocked. Their keys' next change is reported
+        // again.
+        while self.take_changed_key().is_some() {}
+        if self.has_changes {
+            self.scratch.records.iter_mut().for_each(SlotRecords::clear);
+            self.scratch.uncommitted = Uncommitted::default();
+        }
+    }
+}

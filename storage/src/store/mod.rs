@@ -1,0 +1,54 @@
+//! [`Store`]: a node's data directory with its slots, log and checkpoints. Upper crates open and use them
+//! through it. The modules are listed in layer order, lowest first.
+
+/// Whether the node has its shard's data.
+mod data_state;
+/// The first records of a group that a master sends in several pieces.
+mod open_group;
+/// Records of a master that are in the log, and wait for a slot.
+mod waiting_records;
+/// Why the data of a directory cannot be used.
+mod error;
+/// Whether writes may take more of the disk.
+mod disk_use;
+/// The open data of a node, and its settings.
+mod state;
+/// Makes writes wait while a checkpoint needs the rest of the disk.
+mod disk_space;
+/// Takes the records that a master sends.
+mod receive;
+/// Applies a log on several threads.
+pub(crate) mod replay;
+/// Truncates the log and loads the slots again.
+mod truncate;
+/// Takes back what a transaction or script has changed.
+mod roll_back;
+/// What a checkpoint pass needs of the store.
+mod checkpoint_source;
+/// When checkpoints are made, and what of the log is released afterwards.
+mod checkpoints;
+/// Erases deleted values from the disk.
+mod erase;
+/// Finds and repairs damage.
+mod repair;
+/// Full copies of a master's data.
+mod full_copy;
+/// All data as of one moment.
+mod snapshot;
+/// Opens the data of a directory.
+mod open;
+/// Writes keys into a new data directory.
+mod new_directory;
+
+pub use checkpoints::CheckpointStats;
+pub use error::{Damage, StoreError};
+pub use full_copy::{CopyError, ReceivedImage, SendImageError};
+pub use new_directory::NewDirectory;
+pub use open::Restart;
+pub use receive::ReceiveError;
+pub use snapshot::{Snapshot, SnapshotError, TemporaryFile};
+pub use state::{NeededByReplicas, Store, StoreConfig};
+pub use truncate::RebuildError;
+
+#[cfg(test)]
+mod tests;

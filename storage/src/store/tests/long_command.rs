@@ -1,0 +1,187 @@
+//! Tests of commands that change more than one record can hold. Their records form a group, which a restart
+//! or a replica applies as a whole or not at all.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_ids::{Lsn, SlotId};
+
+use crate::log::{FsyncPolicy, Log, LogConfig, RECORD_HEADER_SIZE, record_length, whole_records};
+use crate::mutation::{Bin, Expiry, Mutation, SmallList};
+use crate::slots::{Scratch, Slots};
+use crate::store::{Store, StoreConfig};
+use crate::types::value_format;
+
+const RECORD_SIZE: usize = 4 << 10;
+const GROUP_SIZE: usize = 16 << 10;
+
+fn open(path: &Path) -> Arc<Store> {
+    let log = LogConfig {
+        segment_size: 64 << 10,
+        fsync: FsyncPolicy::No,
+        record_size: RECORD_SIZE,
+        group_size: GROUP_SIZE,
+        ..LogConfig::default()
+    };
+    let config = StoreConfig { log, load_threads: 1, checkpoint_log_size: 0, retain_bytes: 0 };
+    Store::open(path, config).unwrap().0
+}
+
+/// Runs a transaction that copies a set of 30 KB three times from one slot to another, and changes a third
+/// slot.
+fn copy_three_times(store: &Store) {
+    let from: Bin<'_> = b"from".into();
+    let members: Vec<String> = (0..1000).map(|number| format!("member number {number:012}")).collect();
+    let members: SmallList<Bin<'_>> = members.iter().map(|member| member.as_bytes().into()).collect();
+    let mut ids: Vec<SlotId> = ["from", "{to}", "other"].map(|key| SlotId::of_key(key.as_bytes())).into();
+    ids.sort_unstable();
+    let mut scratch = Scratch::default();
+    let mut slots = store.lock(&ids, 1, &mut scratch);
+    slots.mutate(&Mutation::SetAdd { key: from.clone(), members });
+    slots.commit().unwrap();
+    let mut slots = store.lock(&ids, 1, &mut scratch);
+    let mut value = Vec::new();
+    value_format::encode(slots.get(&from).unwrap(), &mut value);
+    for number in 0..3 {
+        let key = format!("{{to}}{number}").into_bytes().into();
+        slots.mutate(&Mutation::Restore { key, value: value.clone().into(), expiry: Expiry::At(1 << 40) });
+    }
+    let other = Mutation::SetString { key: b"other".into(), value: b"x".into(), expiry: Expiry::Clear };
+    slots.mutate(&other);
+    let end = slots.commit().unwrap();
+    store.log().write_up_to(end).unwrap();
+    assert_eq!(store.slots().key_count(), 5);
+}
+
+#[test]
+fn a_command_longer_than_a_record_survives_a_restart_and_is_removed_completely_by_a_truncation() {
+    let temp = tempfile::tempdir().unwrap();
+    let store = open(temp.path());
+    copy_three_times(&store);
+    let (digest, end) = (store.digest(), store.log().end().lsn);
+    let mut at = Lsn::ZERO;
+    let mut lengths = Vec::new();
+    while at < end {
+        let mut bytes = Vec::new();
+        at = store.log().read_records(at, 1, &mut bytes).unwrap();
+        lengths.push(record_length(&bytes).unwrap());
+    }
+    assert!(lengths.len() > 25 && lengths.iter().all(|&length| length <= RECORD_SIZE), "{lengths:?}");
+    drop(store);
+    let store = open(temp.path());
+    assert_eq!((store.digest(), store.log().end().lsn), (digest, end));
+    drop(store);
+
+    // Damages the last record, as a crash does that interrupts its write.
+    let segment = std::fs::read_dir(temp.path().join("wal")).unwrap().map(|entry| entry.unwrap().path());
+    let newest = segment.filter(|path| path.extension().is_some_and(|ending| ending == "wal")).max().unwrap();
+    let first: u64 = newest.file_stem().unwrap().to_str().unwrap().parse().unwrap();
+    let torn_at = 4096 + end.0 - first - 1;
+    let file = std::fs::OpenOptions::new().write(true).open(&newest).unwrap();
+    forget_marks(&newest);
+    std::os::unix::fs::FileExt::write_all_at(&file, &[0xff], torn_at).unwrap();
+    let store = open(temp.path());
+    assert_eq!(store.slots().key_count(), 1, "a part of the transaction was applied");
+}
+
+/// Deletes the durable marks, which say that everything is durable. After a kill -9 they would not say so.
+fn forget_marks(segment: &Path) {
+    let wal = segment.parent().unwrap();
+    for entry in std::fs::read_dir(wal).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_file() {
+            let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
+            std::os::unix::fs::FileExt::write_all_at(&file, &[0; 1024], 512).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_replica_shows_a_commands_changes_in_a_slot_all_or_nothing() {
+    let temp = tempfile::tempdir().unwrap();
+    let store = open(temp.path());
+    copy_three_times(&store);
+    let (mut bytes, mut at) = (Vec::new(), Lsn::ZERO);
+    while at < store.log().end().lsn {
+        at = store.log().read_records(at, RECORD_SIZE, &mut bytes).unwrap();
+    }
+    let slots = Slots::default();
+    let (mut at, mut locked) = (0, 0);
+    while at < bytes.len() {
+        at += slots.apply_command(&bytes[at..], Lsn(at as u64), Duration::MAX).unwrap().unwrap();
+        locked += 1;
+    }
+    assert_eq!(locked, 3, "a set, then a transaction in two slots");
+    let digest = |slots: &Slots, id| slots.with(id, |slot| slot.digest());
+    assert!(SlotId::all().all(|id| digest(&slots, id) == store.slot_digest(id)));
+}
+
+#[test]
+fn a_group_longer_than_a_message_is_applied_when_all_pieces_have_arrived() {
+    let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (master, replica) = (open(one.path()), open(two.path()));
+    replica.restart_as_empty_member(replica.node_id(), master.shard_id(), Lsn::ZERO, Vec::new()).unwrap();
+    copy_three_times(&master);
+    let end = master.log().end().lsn;
+    // In the first round the connection breaks within a group. In the second round the master begins again at
+    // the replica's end.
+    for stop_within in [true, false] {
+        let (mut at, mut within, mut pieces) = (replica.log().end().lsn, false, 0);
+        while at < end && !(stop_within && pieces == 3) {
+            let mut bytes = Vec::new();
+            let next = match within {
+                true => master.log().read_records(at, RECORD_SIZE, &mut bytes).unwrap(),
+                false => master.log().read_chunk(at, RECORD_SIZE, &mut bytes).unwrap(),
+            };
+            assert!(bytes.len() <= GROUP_SIZE.max(2 * RECORD_SIZE) + RECORD_HEADER_SIZE);
+            let before = replica.log().end().lsn;
+            let taken = replica.append_received(at, &bytes).unwrap();
+            within = !whole_records(&bytes).1;
+            assert_eq!(taken, if within { before } else { next }, "the log has an incomplete group");
+            assert_eq!(replica.may_take_long(), within);
+            pieces += usize::from(within);
+            at = next;
+        }
+        assert!(pieces >= 3);
+    }
+    assert_eq!((replica.log().end().lsn, replica.digest()), (end, master.digest()));
+}
+
+/// Run it by hand; it takes some seconds on a quiet machine:
+/// `cargo test -p holdfast-storage --lib -- --ignored three_copies`.
+#[test]
+#[ignore = "takes 5 GB of memory and 3 GB of disk"]
+fn three_copies_of_360_mb_in_one_transaction_survive_a_restart_and_reach_a_replica() {
+    let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let open = |path: &Path| Store::open(path, StoreConfig::default()).unwrap().0;
+    let (master, replica) = (open(one.path()), open(two.path()));
+    replica.restart_as_empty_member(replica.node_id(), master.shard_id(), Lsn::ZERO, Vec::new()).unwrap();
+    let mut value = vec![1, 0];
+    value.extend((0..360 << 20).map(|number: u32| number.wrapping_mul(0x9e37_79b9).to_le_bytes()[3]));
+    let mut scratch = Scratch::default();
+    let mut slots = master.lock(&[SlotId::of_key(b"{to}")], 1, &mut scratch);
+    for number in 0..3 {
+        let key = format!("{{to}}{number}").into_bytes().into();
+        let value = value.as_slice().into();
+        slots.mutate(&Mutation::Restore { key, value, expiry: Expiry::Clear });
+    }
+    let end = slots.commit().unwrap();
+    drop(value);
+    master.log().write_up_to(end).unwrap();
+    assert!(end.0 > 1 << 30);
+    let (mut at, mut within, mut bytes) = (Lsn::ZERO, false, Vec::new());
+    while at < end {
+        bytes.clear();
+        let read = if within { Log::read_records } else { Log::read_chunk };
+        let next = read(master.log(), at, 256 << 10, &mut bytes).unwrap();
+        replica.append_received(at, &bytes).unwrap();
+        within = !whole_records(&bytes).1;
+        at = next;
+    }
+    assert_eq!((replica.log().end().lsn, replica.digest()), (end, master.digest()));
+    drop((replica, bytes, scratch));
+    let digest = master.digest();
+    drop(master);
+    assert_eq!(open(one.path()).digest(), digest);
+}

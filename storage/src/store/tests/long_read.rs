@@ -1,0 +1,143 @@
+//! Tests of a replica whose client holds a slot for long, as with SMEMBERS of a very large set. Meanwhile the
+//! master's log arrives.
+
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use holdfast_ids::{Lsn, SlotId};
+use tempfile::TempDir;
+
+use crate::log::{FsyncPolicy, LogConfig};
+use crate::mutation::{Expiry, Mutation};
+use crate::slots::Scratch;
+use crate::store::{Store, StoreConfig};
+
+/// How long the log may take to arrive.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+struct Shard {
+    master: Arc<Store>,
+    replica: Arc<Store>,
+    _directories: [TempDir; 2],
+}
+
+impl Shard {
+    fn new() -> Self {
+        let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [master, replica] = directories.each_ref().map(|directory| {
+            let log = LogConfig { segment_size: 1 << 20, fsync: FsyncPolicy::No, ..LogConfig::default() };
+            let config = StoreConfig { log, load_threads: 1, checkpoint_log_size: 0, retain_bytes: 0 };
+            Store::open(directory.path(), config).unwrap().0
+        });
+        replica.restart_as_empty_member(replica.node_id(), master.shard_id(), Lsn::ZERO, Vec::new()).unwrap();
+        Self { master, replica, _directories: directories }
+    }
+
+    fn set(&self, key: &str, value: &str) {
+        let mut scratch = Scratch::default();
+        let mut slots = self.master.lock(&[SlotId::of_key(key.as_bytes())], 1, &mut scratch);
+        let (key, value) = (key.as_bytes().into(), value.as_bytes().into());
+        slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
+        let end = slots.commit().unwrap();
+        self.master.log().write_up_to(end).unwrap();
+    }
+
+    /// Sends the replica what its log lacks.
+    fn send(&self) {
+        let (from, mut bytes) = (self.replica.log().end().lsn, Vec::new());
+        let end = self.master.log().read_chunk(from, 1 << 20, &mut bytes).unwrap();
+        assert_eq!(self.replica.append_received(from, &bytes).unwrap(), end);
+    }
+
+    /// As [`Self::send`], while a client of the replica holds the slot of `key`. Returns whether the log had
+    /// arrived before the client released the slot, for which it waits until then or for `patience`.
+    fn send_during_read(&self, key: &str, patience: Duration) -> bool {
+        let mut scratch = Scratch::default();
+        let read = self.replica.lock(&[SlotId::of_key(key.as_bytes())], 1, &mut scratch);
+        let (sent, is_sent) = mpsc::channel();
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                self.send();
+                sent.send(()).ok();
+            });
+            let has_arrived = is_sent.recv_timeout(patience).is_ok();
+            drop(read);
+            has_arrived
+        })
+    }
+
+    fn are_equal(&self) -> bool {
+        self.master.digest() == self.replica.digest()
+    }
+}
+
+#[test]
+fn a_long_read_on_a_replica_does_not_hold_up_its_masters_log() {
+    let shard = Shard::new();
+    shard.set("read", "old");
+    shard.send();
+    let (before, digest) = (shard.replica.applied_lsn(), shard.replica.digest());
+    shard.set("other", "new");
+    shard.set("read", "new");
+    assert!(shard.send_during_read("read", TIMEOUT), "the log waits for a client");
+    assert!(shard.replica.has_waiting_records());
+    assert_eq!(shard.replica.applied_lsn(), before, "a checkpoint would count records that no image has");
+    let waiting = shard.replica.digest();
+    assert_ne!(waiting, digest, "what came before the record of that slot is applied");
+    shard.set("third", "new");
+    shard.send();
+    assert_eq!(shard.replica.digest(), waiting, "records are applied in the order of the log");
+    shard.replica.apply_waiting().unwrap();
+    assert!(shard.are_equal() && !shard.replica.has_waiting_records());
+    assert_eq!(shard.replica.applied_lsn(), shard.master.log().end().lsn);
+}
+
+#[test]
+fn records_that_wait_for_a_slot_go_with_the_end_of_the_log_that_is_truncated() {
+    let shard = Shard::new();
+    shard.set("read", "old");
+    shard.send();
+    let (end, digest) = (shard.replica.log().end().lsn, shard.replica.digest());
+    shard.set("read", "new");
+    assert!(shard.send_during_read("read", TIMEOUT));
+    shard.replica.truncate_at(end).unwrap();
+    shard.replica.apply_waiting().unwrap();
+    assert_eq!(shard.replica.digest(), digest);
+}
+
+#[test]
+fn the_log_waits_when_too_much_of_it_waits_for_a_slot() {
+    let shard = Shard::new();
+    shard.replica.receiving.lock().waiting.bytes_max = 100;
+    shard.set("read", &"x".repeat(100));
+    assert!(shard.send_during_read("read", TIMEOUT));
+    shard.set("other", "new");
+    assert!(!shard.send_during_read("read", Duration::from_millis(300)), "the memory has no bound");
+    assert!(shard.are_equal());
+}
+
+#[test]
+fn an_unfinished_copy_becomes_the_masters_data_only_when_no_thread_applies_records_any_more() {
+    let shard = Shard::new();
+    shard.set("read", "old");
+    shard.send();
+    shard.set("read", "new");
+    assert!(shard.send_during_read("read", TIMEOUT));
+    let replica = &shard.replica;
+    let mut scratch = Scratch::default();
+    let read = replica.lock(&[SlotId::of_key(b"read")], 1, &mut scratch);
+    std::thread::scope(|scope| {
+        let applying = scope.spawn(|| replica.apply_waiting());
+        while replica.applying.try_lock().is_some() {
+            std::thread::yield_now();
+        }
+        let keeping = scope.spawn(|| replica.keep_unfinished_copy());
+        std::thread::sleep(Duration::from_millis(300));
+        let is_waiting = replica.has_waiting_records();
+        drop(read);
+        applying.join().unwrap().unwrap();
+        keeping.join().unwrap().unwrap();
+        assert!(is_waiting, "a record was forgotten that a thread was about to apply");
+    });
+    assert!(shard.are_equal() && replica.is_complete());
+}

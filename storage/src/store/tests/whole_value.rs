@@ -1,0 +1,94 @@
+//! Tests of values that move to another slot or database as a whole.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use holdfast_ids::{DatabaseId, SlotId};
+
+use crate::log::LogConfig;
+use crate::mutation::{Mutation, SmallList};
+use crate::slots::{Refusal, Scratch};
+use crate::store::{Store, StoreConfig};
+
+const DATABASES: [DatabaseId; 2] = [DatabaseId::ZERO, DatabaseId(3)];
+const KEYS: [&[u8]; 2] = [b"one", b"another"];
+
+fn open(path: &Path) -> Arc<Store> {
+    let log = LogConfig { segment_size: 1 << 20, ..LogConfig::default() };
+    let config = StoreConfig { log, load_threads: 1, checkpoint_log_size: 0, retain_bytes: 0 };
+    Store::open(path, config).unwrap().0
+}
+
+fn slots() -> Vec<SlotId> {
+    let mut slots = KEYS.map(SlotId::of_key).to_vec();
+    slots.sort_unstable();
+    slots
+}
+
+/// The set is large enough for a copy of its slot to take it over.
+#[test]
+fn a_moved_value_keeps_its_contents_expiry_and_last_use_and_replaces_another_also_after_a_restart() {
+    for (here, there) in
+        [(DATABASES[0], DATABASES[0]), (DATABASES[0], DATABASES[1]), (DATABASES[1], DATABASES[0])]
+    {
+        for is_copied in [false, true] {
+            let temp = tempfile::tempdir().unwrap();
+            let store = open(temp.path());
+            let mut scratch = Scratch::default();
+            let [from, to] = KEYS;
+            let mut set = store.lock(&slots(), 1, &mut scratch);
+            let names: Vec<String> = (0..20_000).map(|number| format!("member {number}")).collect();
+            let members = names.iter().map(|name| name.as_bytes().into()).collect();
+            for (database, key, members) in [(here, from, members), (there, to, SmallList::one(from.into()))]
+            {
+                set.select(database);
+                set.mutate(&Mutation::SetAdd { key: key.into(), members });
+            }
+            set.select(here);
+            set.mutate(&Mutation::ExpireAt { key: from.into(), at_ms: 1 << 40 });
+            set.keyspace(from).set_idle_seconds(from, 1000);
+            set.commit().unwrap();
+
+            let source = SlotId::of_key(from);
+            if is_copied {
+                store.slots().with(source, |slot| {
+                    let copy = slot.begin_copy();
+                    slot.copy_more(copy, 1 << 20, &mut |_, _, _, _, _| {});
+                });
+            }
+            let mut set = store.lock(&slots(), 1, &mut scratch);
+            set.select(here);
+            set.move_value(from, there, to);
+            assert!(set.get(from).is_none() && set.database() == here);
+            set.select(there);
+            assert_eq!(set.expiry_ms(to), Some(1 << 40));
+            let is_same = set.keyspace(to).idle_seconds(to, 1).unwrap() >= 1000;
+            assert_eq!(is_same, !is_copied, "the value was made anew, or taken from under the copy");
+            let end = set.commit().unwrap();
+            store.log().write_up_to(end).unwrap();
+            let digest = store.digest();
+            drop(store);
+            assert_eq!(open(temp.path()).digest(), digest);
+        }
+    }
+}
+
+/// The disk never has the space for a value that would be longer than all disks.
+#[test]
+fn a_command_that_has_changed_nothing_is_refused_as_a_whole_without_disk_space() {
+    let temp = tempfile::tempdir().unwrap();
+    let store = open(temp.path());
+    let mut scratch = Scratch::default();
+    let mut set = store.lock(&slots(), 1, &mut scratch);
+    set.begin(&[]);
+    assert!(!set.has_room_for(1 << 60));
+    let adding =
+        |key: &'static [u8]| Mutation::SetAdd { key: key.into(), members: SmallList::one(key.into()) };
+    assert_eq!(set.mutate(&adding(KEYS[0])).changed, 0, "the rest of a refused command changes something");
+    assert_eq!((set.take_refusal(), set.take_refusal()), (Some(Refusal::NoSpace), None));
+    // The next command of the same transaction.
+    set.begin(&[]);
+    assert_eq!(set.mutate(&adding(KEYS[0])).changed, 1);
+    assert!(set.has_room_for(1 << 60), "half of the command would be refused");
+    set.commit().unwrap();
+}

@@ -1,0 +1,621 @@
+//! FORMAT: one value as bytes, for `Mutation::Restore`, slot images and copies. It does not depend on the
+//! form in memory. All numbers are little endian. The first byte of every value is its version; the newest is
+//! [`VALUE_FORMAT_VERSION`].
+//!
+//! ```text
+//! value  = version u8 | type u8 | contents
+//! string = 0: bytes up to the end
+//! hash   = 1: count u64 | (field, value)…        bytes = length u32 | bytes
+//! list   = 2: count u64 | element…               from the head
+//! set    = 3: count u64 | member…                in no order
+//! zset   = 4: count u64 | (score f64, member)…   ascending
+//! stream = 5: count u64 | item…                  as bytes; see `stream/items.rs`
+//! hash   = 6: count u64 | (field, expiry u64, value)…   when fields expire; expiry in ms since 1970, or 0: it does not expire
+//! ```
+//!
+//! Streams and hashes with fields that expire came with version 2. All other types are still written as
+//! version 1. A collection is never empty, except a stream, which has its counters. No field or member occurs
+//! twice, and no score is NaN. A large value need not be in memory as bytes: [`encode_chunks`] writes it
+//! piece by piece, and [`Decoder`] reads pieces that are cut anywhere.
+
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+
+use super::entry::STRING_MAX;
+use super::list::ListEnd;
+use super::sorted_set::Added;
+use super::stream::StreamEntry;
+use super::stream::items::entry_item;
+use super::{Hash, List, Set, SortedSet, Value, ValueRef};
+
+/// Newest version of the format. A value with a higher one is refused.
+pub const VALUE_FORMAT_VERSION: u8 = 2;
+
+/// Defines [`Kind`], so that every type that is written can be read.
+macro_rules! kinds {
+    (enum Kind { $($name:ident = $number:literal,)* }) => {
+        /// The type of a value, as its second byte names it.
+        #[derive(Clone, Copy, PartialEq, Eq)]
+        enum Kind {
+            $($name = $number,)*
+        }
+
+        impl Kind {
+            fn of_byte(byte: u8) -> Option<Self> {
+                match byte {
+                    $($number => Some(Self::$name),)*
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    enum Kind {
+        String = 0,
+        Hash = 1,
+        List = 2,
+        Set = 3,
+        SortedSet = 4,
+        Stream = 5,
+        ExpiringHash = 6,
+    }
+}
+
+const HEADER_SIZE: usize = 2;
+const COUNT_SIZE: usize = 8;
+const LENGTH_SIZE: usize = 4;
+const SCORE_SIZE: usize = 8;
+const EXPIRY_SIZE: usize = 8;
+
+/// Why bytes could not be read as a value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ValueFault {
+    /// The bytes end before the value does, or go on after it.
+    #[error("a value has too few or too many bytes, at byte {0}")]
+    Length(usize),
+    /// A version or type that this version of holdfast does not know.
+    #[error("value format {version} with type {kind} is not known to this version")]
+    Unknown {
+        /// Version as read.
+        version: u8,
+        /// Type as read.
+        kind: u8,
+    },
+    /// An empty collection, a field or member that occurs twice, a score that is not a number, or a string
+    /// that is too long.
+    #[error("a value has invalid contents, up to byte {0}")]
+    Contents(usize),
+}
+
+/// The first version that knows the type. Values of the type are written with it.
+fn version_of(kind: Kind) -> u8 {
+    match kind {
+        Kind::String | Kind::Hash | Kind::List | Kind::Set | Kind::SortedSet => 1,
+        Kind::Stream | Kind::ExpiringHash => 2,
+    }
+}
+
+fn header_of(kind: Kind) -> [u8; HEADER_SIZE] {
+    [version_of(kind), kind as u8]
+}
+
+fn kind_of(value: ValueRef<'_>) -> Kind {
+    match value {
+        ValueRef::String(_) => Kind::String,
+        ValueRef::Hash(hash) if hash.volatile_len() > 0 => Kind::ExpiringHash,
+        ValueRef::Hash(_) => Kind::Hash,
+        ValueRef::List(_) => Kind::List,
+        ValueRef::Set(_) => Kind::Set,
+        ValueRef::SortedSet(_) => Kind::SortedSet,
+        ValueRef::Stream(_) => Kind::Stream,
+    }
+}
+
+/// Collects bytes and passes them to `emit` in pieces of at most `chunk` bytes.
+struct Writer<'e> {
+    bytes: Vec<u8>,
+    chunk: usize,
+    emit: &'e mut dyn FnMut(&[u8]),
+}
+
+impl Writer<'_> {
+    fn put(&mut self, bytes: &[u8]) {
+        if self.bytes.len() + bytes.len() > self.chunk && !self.bytes.is_empty() {
+            (self.emit)(&self.bytes);
+            self.bytes.clear();
+        }
+        if bytes.len() > self.chunk {
+            bytes.chunks(self.chunk).for_each(&mut self.emit);
+        } else {
+            self.bytes.extend_from_slice(bytes);
+        }
+    }
+
+    fn begin(&mut self, kind: Kind, count: usize) {
+        self.put(&header_of(kind));
+        self.put(&(count as u64).to_le_bytes());
+    }
+
+    fn item(&mut self, item: &[u8]) {
+        self.put(&(item.len() as u32).to_le_bytes());
+        self.put(item);
+    }
+
+    fn value(&mut self, value: ValueRef<'_>) {
+        let kind = kind_of(value);
+        match value {
+            ValueRef::String(string) => {
+                self.put(&header_of(Kind::String));
+                self.put(string.bytes(&mut itoa::Buffer::new()));
+            }
+            ValueRef::Hash(hash) => {
+                self.begin(kind, hash.len());
+                for (field, value) in hash.iter() {
+                    self.item(field);
+                    if kind == Kind::ExpiringHash {
+                        self.put(&hash.expiry_ms(field).unwrap_or_default().to_le_bytes());
+                    }
+                    self.item(value);
+                }
+            }
+            ValueRef::List(list) => {
+                self.begin(Kind::List, list.len());
+                list.iter().for_each(|element| self.item(element));
+            }
+            ValueRef::Set(set) => {
+                self.begin(Kind::Set, set.len());
+                set.iter().for_each(|member| self.item(&member));
+            }
+            ValueRef::SortedSet(set) => {
+                self.begin(Kind::SortedSet, set.len());
+                for (member, score) in set.iter_from(0) {
+                    self.put(&score.to_le_bytes());
+                    self.item(member);
+                }
+            }
+            ValueRef::Stream(stream) => {
+                self.begin(Kind::Stream, stream.item_count());
+                stream.items(|item| self.item(item));
+            }
+        }
+    }
+}
+
+/// Appends a value's bytes to `out`.
+pub fn encode(value: ValueRef<'_>, out: &mut Vec<u8>) {
+    let bytes = std::mem::take(out);
+    let mut emit = |_: &[u8]| unreachable!("a chunk of unlimited size is never full");
+    let mut writer = Writer { bytes, chunk: usize::MAX, emit: &mut emit };
+    writer.value(value);
+    *out = writer.bytes;
+}
+
+/// Passes a value's bytes to `emit` in pieces of at most `chunk` bytes, which must not be 0.
+pub fn encode_chunks(value: ValueRef<'_>, chunk: usize, mut emit: impl FnMut(&[u8])) {
+    assert!(chunk > 0);
+    let mut writer = Writer { bytes: Vec::new(), chunk, emit: &mut emit };
+    writer.value(value);
+    let rest = std::mem::take(&mut writer.bytes);
+    if !rest.is_empty() {
+        emit(&rest);
+    }
+}
+
+/// Splits a large value into several, each with some of its items. [`append_part`] puts them together again.
+pub(crate) struct PartWriter {
+    kind: Kind,
+    count: u64,
+    items: Vec<u8>,
+}
+
+impl PartWriter {
+    /// Makes parts of the same type as this value.
+    pub(crate) fn like(value: ValueRef<'_>) -> Self {
+        Self { kind: kind_of(value), count: 0, items: Vec::new() }
+    }
+
+    /// Adds a field of this hash with its value. Adds its expiry, too, when the parts are of a hash with
+    /// fields that expire.
+    pub(crate) fn field(&mut self, hash: &Hash, field: &[u8], value: &[u8]) {
+        if self.kind == Kind::Hash {
+            return self.item(&[field, value]);
+        }
+        self.item(&[field]);
+        self.items.extend_from_slice(&hash.expiry_ms(field).unwrap_or_default().to_le_bytes());
+        self.items.extend_from_slice(&(value.len() as u32).to_le_bytes());
+        self.items.extend_from_slice(value);
+    }
+
+    /// Adds a field with its value, or a list's element or a set's member.
+    pub(crate) fn item(&mut self, pieces: &[&[u8]]) {
+        self.count += 1;
+        for piece in pieces {
+            self.items.extend_from_slice(&(piece.len() as u32).to_le_bytes());
+            self.items.extend_from_slice(piece);
+        }
+    }
+
+    /// Adds a member with its score.
+    pub(crate) fn scored(&mut self, member: &[u8], score: f64) {
+        self.items.extend_from_slice(&score.to_le_bytes());
+        self.item(&[member]);
+    }
+
+    /// Adds an entry of a stream.
+    pub(crate) fn stream_entry(&mut self, entry: &StreamEntry<'_>) {
+        self.item(&[entry_item(&mut Vec::new(), entry)]);
+    }
+
+    /// Adds bytes of a string.
+    pub(crate) fn text(&mut self, bytes: &[u8]) {
+        self.count += 1;
+        self.items.extend_from_slice(bytes);
+    }
+
+    /// Number of bytes added since the last [`Self::take`].
+    pub(crate) fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    /// The value made of the items that were added since the last call; `None` when there are none.
+    pub(crate) fn take(&mut self) -> Option<Vec<u8>> {
+        let count = std::mem::take(&mut self.count);
+        if count == 0 {
+            return None;
+        }
+        let mut bytes = Vec::with_capacity(HEADER_SIZE + COUNT_SIZE + self.items.len());
+        bytes.extend_from_slice(&header_of(self.kind));
+        if self.kind != Kind::String {
+            bytes.extend_from_slice(&count.to_le_bytes());
+        }
+        bytes.append(&mut self.items);
+        Some(bytes)
+    }
+}
+
+/// Adds the items of a further part to a value; for a string, its bytes.
+///
+/// # Errors
+/// When the part is not a value, is of another type, or names something that is in `value` already. `value`
+/// is lost then.
+pub(crate) fn append_part(value: Value, part: &[u8]) -> Result<Value, ValueFault> {
+    let mut reader = Reader { bytes: part, at: 0 };
+    let begun = begin(&mut reader)?;
+    let begun = begun.filter(|begun| begun.value.as_ref().type_name() == value.as_ref().type_name());
+    let Begun { kind, left, .. } = begun.ok_or(ValueFault::Contents(HEADER_SIZE))?;
+    let append_text = |mut text: Vec<u8>| {
+        let more = &part[reader.at..];
+        if text.len() + more.len() > STRING_MAX {
+            return Err(ValueFault::Contents(part.len()));
+        }
+        text.extend_from_slice(more);
+        Ok(Value::Bytes(text))
+    };
+    match value {
+        Value::Int(number) => return append_text(itoa::Buffer::new().format(number).as_bytes().to_vec()),
+        Value::Bytes(text) => return append_text(text),
+        Value::Hash(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => {}
+    }
+    let mut decoder = Decoder { begun: Some(Begun { kind, value, left }), ..Decoder::default() };
+    decoder.push(&part[reader.at..])?;
+    decoder.finish()
+}
+
+/// The string's contents when these bytes are the value of a string, otherwise `None`.
+pub(crate) fn as_string(bytes: &[u8]) -> Option<&[u8]> {
+    bytes.strip_prefix(&header_of(Kind::String)).filter(|text| text.len() <= STRING_MAX)
+}
+
+/// One item of a collection's bytes.
+#[derive(Clone, Copy)]
+pub(crate) enum Item<'a> {
+    /// A hash's field and its value.
+    Field(&'a [u8], &'a [u8]),
+    /// A list's element.
+    Element(&'a [u8]),
+    /// A set's member.
+    Member(&'a [u8]),
+    /// A sorted set's member with its score.
+    Scored(f64, &'a [u8]),
+}
+
+impl<'a> Item<'a> {
+    /// The field, element or member.
+    pub(crate) fn name(&self) -> &'a [u8] {
+        match *self {
+            Self::Field(name, _) | Self::Element(name) | Self::Member(name) | Self::Scored(_, name) => name,
+        }
+    }
+
+    /// Number of bytes of all its parts.
+    pub(crate) fn len(&self) -> usize {
+        let value = if let Self::Field(_, value) = self { LENGTH_SIZE + value.len() } else { 0 };
+        self.name().len() + value
+    }
+}
+
+/// The items of a collection's bytes. `None` for a string, a stream and a hash with fields that expire, and
+/// when the bytes are not a value.
+pub(crate) fn items(value: &[u8]) -> Option<Vec<Item<'_>>> {
+    let mut reader = Reader { bytes: value, at: 0 };
+    let kind = reader.kind()?;
+    let count = u64::from_le_bytes(reader.array()?);
+    // No memory is reserved for `count` items, because the number may be wrong. Each item that is
+    // read takes some of the bytes.
+    let mut items = Vec::new();
+    for _ in 0..count {
+        items.push(match kind {
+            Kind::Hash => Item::Field(reader.item()?, reader.item()?),
+            Kind::List => Item::Element(reader.item()?),
+            Kind::Set => Item::Member(reader.item()?),
+            Kind::SortedSet => Item::Scored(f64::from_le_bytes(reader.array()?), reader.item()?),
+            Kind::String | Kind::Stream | Kind::ExpiringHash => return None,
+        });
+    }
+    Some(items)
+}
+
+/// Calls `each` with every field of a hash's bytes, and with every member of a set's or a sorted set's. It
+/// stops where the bytes are not a value.
+pub(crate) fn each_name(value: &[u8], mut each: impl FnMut(&[u8])) {
+    let mut reader = Reader { bytes: value, at: HEADER_SIZE + COUNT_SIZE };
+    let Some(kind) = value.get(1).copied().and_then(Kind::of_byte) else { return };
+    while let Some(name) = next_name(kind, &mut reader) {
+        each(name);
+    }
+}
+
+fn next_name<'a>(kind: Kind, reader: &mut Reader<'a>) -> Option<&'a [u8]> {
+    match kind {
+        Kind::Hash => reader.item().filter(|_| reader.item().is_some()),
+        Kind::ExpiringHash => {
+            reader.item().filter(|_| reader.take(EXPIRY_SIZE).is_some() && reader.item().is_some())
+        }
+        Kind::Set => reader.item(),
+        Kind::SortedSet => reader.take(SCORE_SIZE).and_then(|_| reader.item()),
+        Kind::String | Kind::List | Kind::Stream => None,
+    }
+}
+
+/// Splits the value of a stream, or of a hash with fields that expire, into values of about `part_bytes`
+/// bytes, each with some of its items. [`append_part`] puts them together again. `None` for other types,
+/// whose items other mutations can add.
+pub(crate) fn split_value(value: &[u8], part_bytes: usize) -> Option<Vec<Vec<u8>>> {
+    let mut reader = Reader { bytes: value, at: 0 };
+    let kind = reader.kind()?;
+    match kind {
+        Kind::Stream | Kind::ExpiringHash => {}
+        Kind::String | Kind::Hash | Kind::List | Kind::Set | Kind::SortedSet => return None,
+    }
+    let count = u64::from_le_bytes(reader.array()?);
+    let (mut parts, mut part) = (Vec::new(), PartWriter { kind, count: 0, items: Vec::new() });
+    for _ in 0..count {
+        let start = reader.at;
+        reader.item()?;
+        if kind == Kind::ExpiringHash {
+            reader.take(EXPIRY_SIZE)?;
+            reader.item()?;
+        }
+        let item = &value[start..reader.at];
+        if part.len() + item.len() > part_bytes {
+            parts.extend(part.take());
+        }
+        part.text(item);
+    }
+    parts.extend(part.take());
+    Some(parts)
+}
+
+/// The bytes of a collection of the same type as `value`, with these items.
+pub(crate) fn encode_items(value: &[u8], items: &[Item<'_>]) -> Vec<u8> {
+    let Some(kind) = Kind::of_byte(value[1]) else { return Vec::new() };
+    let mut part = PartWriter { kind, count: 0, items: Vec::new() };
+    for item in items {
+        match *item {
+            Item::Field(field, value) => part.item(&[field, value]),
+            Item::Element(name) | Item::Member(name) => part.item(&[name]),
+            Item::Scored(score, member) => part.scored(member, score),
+        }
+    }
+    part.take().unwrap_or_default()
+}
+
+/// Number of bytes that [`encode`] writes for a value.
+pub fn encoded_len(value: ValueRef<'_>) -> u64 {
+    let items = match value {
+        ValueRef::String(string) => return (HEADER_SIZE + string.len()) as u64,
+        ValueRef::Hash(hash) => {
+            let expiry = if hash.volatile_len() > 0 { EXPIRY_SIZE } else { 0 };
+            let each = hash.iter().map(|(field, value)| 2 * LENGTH_SIZE + expiry + field.len() + value.len());
+            each.sum::<usize>()
+        }
+        ValueRef::List(list) => list.iter().map(|element| LENGTH_SIZE + element.len()).sum(),
+        ValueRef::Set(set) => set.iter().map(|member| LENGTH_SIZE + member.len()).sum(),
+        ValueRef::SortedSet(set) => {
+            set.iter_from(0).map(|(member, _)| SCORE_SIZE + LENGTH_SIZE + member.len()).sum()
+        }
+        ValueRef::Stream(stream) => {
+            let mut bytes = 0;
+            stream.items(|item| bytes += LENGTH_SIZE + item.len());
+            bytes
+        }
+    };
+    (HEADER_SIZE + COUNT_SIZE + items) as u64
+}
+
+/// Reads from bytes that may be incomplete. Each method returns `None` when they end too early.
+struct Reader<'a> {
+    bytes: &'a [u8],
+    at: usize,
+}
+
+impl<'a> Reader<'a> {
+    fn take(&mut self, length: usize) -> Option<&'a [u8]> {
+        let end = self.at.checked_add(length)?;
+        let taken = self.bytes.get(self.at..end)?;
+        self.at = end;
+        Some(taken)
+    }
+
+    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        self.take(N)?.first_chunk().copied()
+    }
+
+    /// Reads a value's version and type; `None` also when the type is not known.
+    fn kind(&mut self) -> Option<Kind> {
+        let [_version, kind] = self.array()?;
+        Kind::of_byte(kind)
+    }
+
+    fn item(&mut self) -> Option<&'a [u8]> {
+        let length = u32::from_le_bytes(self.array()?);
+        self.take(length as usize)
+    }
+}
+
+/// Reads a value whose bytes come in pieces, cut anywhere. It holds the value read so far, and no
+/// more than one item's bytes.
+#[derive(Default)]
+pub struct Decoder {
+    /// Bytes of an item that is not complete yet.
+    rest: Vec<u8>,
+    /// Number of bytes before `rest`.
+    taken: usize,
+    begun: Option<Begun>,
+}
+
+/// A value that has been read in part.
+struct Begun {
+    kind: Kind,
+    value: Value,
+    /// Number of items still to come; 0 for a string, which has no items.
+    left: u64,
+}
+
+impl Decoder {
+    /// Reads the next bytes.
+    ///
+    /// # Errors
+    /// When the bytes are not a valid value. The decoder must not be used after that.
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), ValueFault> {
+        if self.rest.is_empty() {
+            let used = self.read(bytes)?;
+            self.rest.extend_from_slice(&bytes[used..]);
+        } else {
+            self.rest.extend_from_slice(bytes);
+            let rest = std::mem::take(&mut self.rest);
+            let used = self.read(&rest)?;
+            self.rest = rest;
+            self.rest.drain(..used);
+        }
+        Ok(())
+    }
+
+    /// Returns the value when all its bytes have been read.
+    ///
+    /// # Errors
+    /// When bytes are missing, or there are more than the value has.
+    pub fn finish(self) -> Result<Value, ValueFault> {
+        match self.begun {
+            Some(Begun { value: Value::Bytes(bytes), .. }) => Ok(Value::string(&bytes)),
+            Some(Begun { value, left: 0, .. }) if self.rest.is_empty() => Ok(value),
+            _ => Err(ValueFault::Length(self.taken)),
+        }
+    }
+
+    /// Reads all complete items; returns the number of bytes that they take.
+    fn read(&mut self, bytes: &[u8]) -> Result<usize, ValueFault> {
+        let mut reader = Reader { bytes, at: 0 };
+        if self.begun.is_none() {
+            self.begun = begin(&mut reader)?;
+        }
+        let mut used = 0;
+        match &mut self.begun {
+            // The header is not complete yet.
+            None => {}
+            Some(Begun { value: Value::Bytes(text), .. }) => {
+                text.extend_from_slice(&bytes[reader.at..]);
+                used = bytes.len();
+                if text.len() > STRING_MAX {
+                    return Err(ValueFault::Contents(self.taken + used));
+                }
+            }
+            Some(Begun { kind, value, left }) => {
+                used = reader.at;
+                while *left > 0 {
+                    match item(*kind, value, &mut reader) {
+                        Some(true) => used = reader.at,
+                        Some(false) => return Err(ValueFault::Contents(self.taken + reader.at)),
+                        None => break,
+                    }
+                    *left -= 1;
+                }
+                if *left == 0 && used < bytes.len() {
+                    return Err(ValueFault::Length(self.taken + used));
+                }
+            }
+        }
+        self.taken += used;
+        Ok(used)
+    }
+}
+
+/// Reads the header before the items; `None` when it is not complete yet.
+fn begin(reader: &mut Reader<'_>) -> Result<Option<Begun>, ValueFault> {
+    let Some([version, kind]) = reader.array() else { return Ok(None) };
+    let known = Kind::of_byte(kind).filter(|known| version == version_of(*known));
+    let kind = known.ok_or(ValueFault::Unknown { version, kind })?;
+    let value = match kind {
+        Kind::String => return Ok(Some(Begun { kind, value: Value::Bytes(Vec::new()), left: 0 })),
+        Kind::Hash | Kind::ExpiringHash => Value::Hash(Hash::default()),
+        Kind::List => Value::List(List::default()),
+        Kind::Set => Value::Set(Set::default()),
+        Kind::SortedSet => Value::SortedSet(SortedSet::default()),
+        Kind::Stream => Value::Stream(Box::default()),
+    };
+    match reader.array().map(u64::from_le_bytes) {
+        Some(0) => Err(ValueFault::Contents(HEADER_SIZE + COUNT_SIZE)),
+        Some(left) => Ok(Some(Begun { kind, value, left })),
+        None => Ok(None),
+    }
+}
+
+/// Reads one item into the collection. `None`: the item is not complete yet. `false`: the collection must not
+/// have it.
+fn item(kind: Kind, value: &mut Value, reader: &mut Reader<'_>) -> Option<bool> {
+    Some(match value {
+        Value::Hash(hash) if kind == Kind::ExpiringHash => {
+            let (field, at_ms, value) = (reader.item()?, u64::from_le_bytes(reader.array()?), reader.item()?);
+            hash.set(field, value) && (at_ms == 0 || hash.set_expiry(field, Some(at_ms)))
+        }
+        Value::Hash(hash) => hash.set(reader.item()?, reader.item()?),
+        Value::List(list) => {
+            list.push(ListEnd::Right, reader.item()?);
+            true
+        }
+        Value::Set(set) => set.add(reader.item()?),
+        Value::SortedSet(set) => {
+            let (score, member) = (f64::from_le_bytes(reader.array()?), reader.item()?);
+            !score.is_nan() && set.add(member, score) == Added::New
+        }
+        Value::Stream(stream) => stream.add_item(reader.item()?),
+        Value::Int(_) | Value::Bytes(_) => unreachable!("strings have no items"),
+    })
+}
+
+/// Reads a value that is in memory as a whole.
+///
+/// # Errors
+/// When the bytes are not a valid value.
+pub fn decode(bytes: &[u8]) -> Result<Value, ValueFault> {
+    if let Some(text) = as_string(bytes) {
+        return Ok(Value::string(text));
+    }
+    let mut decoder = Decoder::default();
+    decoder.push(bytes)?;
+    decoder.finish()
+}
+
+#[cfg(test)]
+mod tests;

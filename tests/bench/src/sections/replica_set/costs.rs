@@ -1,0 +1,169 @@
+//! Rows about what a service port costs: processor time, latency, jobs a second, and memory.
+
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use holdfast_harness::foreign_clients::node_modules_with;
+
+use super::setups::{Haproxy, peers, replica_set};
+use crate::findings::{Bound, Finding, Findings};
+use crate::load_generator::{self, Class, Pace, Request, Template, Until};
+use crate::machine::{allow_open_files, cpu_seconds};
+use crate::programs::Kind;
+use crate::sections::context::{CLIENTS, SectionContext, get_request, set_request};
+use crate::sections::replication::shard_on_both_cores;
+use crate::statistics::{median, short};
+
+/// The versions with which jobs are measured.
+const NODE_PACKAGES: [&str; 2] = ["bullmq@5.81.6", "ioredis@5.8.2"];
+
+/// A port that takes requests.
+struct Endpoint {
+    name: &'static str,
+    port: u16,
+    /// The processes whose time counts.
+    pids: Vec<u32>,
+    /// Whether `WAIT 1` follows each SET.
+    waits: bool,
+}
+
+/// The result of one run.
+struct Sample {
+    /// For each process.
+    cpu_us: Vec<f64>,
+    rate: f64,
+    p50_us: f64,
+}
+
+impl Endpoint {
+    fn load(
+        &self,
+        request: &Template,
+        waits: bool,
+        clients: usize,
+        keys: u64,
+        until: Until<'_>,
+    ) -> Result<Sample> {
+        let (wait, mut number) = (Template::of(&["WAIT", "1", "0"]), 0);
+        let next = Box::new(move |out: &mut Vec<u8>| {
+            number += 1;
+            request.write(out, number % keys);
+            if waits {
+                wait.write(out, 0);
+            }
+            Request { kind: 0, replies: 1 + u32::from(waits) }
+        });
+        let cpu = || self.pids.iter().map(|pid| cpu_seconds(*pid)).collect::<Result<Vec<f64>>>();
+        let (before, mut classes) = (cpu()?, [Class { clients, pipeline: 1, pace: Pace::Closed, next }]);
+        let outcome = load_generator::run(self.port, 1, &mut classes, until).context(self.name)?;
+        let each = |(after, before): (f64, f64)| (after - before) * 1e6 / outcome.answered() as f64;
+        let cpu_us = cpu()?.into_iter().zip(before).map(each).collect();
+        Ok(Sample { cpu_us, rate: outcome.rate_of_all(), p50_us: outcome.latency_us(0, 0.5) })
+    }
+}
+
+/// SET and GET at the master's service port, and at its replica's.
+pub fn requests(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
+    let (set, peers) = (replica_set(context, 2, None), peers(context, 2, None));
+    let (shard, haproxy) =
+        (shard_on_both_cores(context, Kind::Holdfast, "in-sync")?, Haproxy::before(&peers[0])?);
+    let ([master, replica], theirs) =
+        ([0, 1].map(|it| set.nodes[it].pid()), [0, 1].map(|it| peers[it].pid()));
+    let endpoint = |name, port, pids: &[u32], waits| Endpoint { name, port, pids: pids.to_vec(), waits };
+    let endpoints = [
+        endpoint("the master's service port", set.service_address(0).port(), &[master], false),
+        endpoint("a cluster node", shard.master.port, &[shard.master.pid()], false),
+        endpoint("the replica's service port", set.service_address(1).port(), &[master, replica], false),
+        endpoint("HAProxy and the peer", haproxy.port, &[theirs[0], theirs[1], haproxy.child.id()], true),
+        endpoint("the peer", peers[0].port, &theirs, true),
+    ];
+    let (keys, mut lines) = (context.count(20_000), Vec::new());
+    for endpoint in &endpoints {
+        endpoint.load(&set_request(), false, CLIENTS, keys, Until::Requests(keys))?;
+    }
+    for (command, request) in [("SET", set_request()), ("GET", get_request())] {
+        let run = |clients, seconds| {
+            context.in_turn(&endpoints, |it| {
+                let until = Until::Elapsed(context.seconds(seconds));
+                it.load(&request, it.waits && command == "SET", clients, keys, until)
+            })
+        };
+        let (many, one) = (run(CLIENTS, 1.0)?, run(1, 0.2)?);
+        let sum = |sample: &Sample| sample.cpu_us.iter().sum::<f64>();
+        for (ours, other, bound) in [(0, 1, 1.05), (2, 3, 1.0)] {
+            let ratios = many[ours].iter().zip(&many[other]).map(|(a, b)| sum(a) / sum(b)).collect();
+            let work = format!("{command} at {}, against {}", endpoints[ours].name, endpoints[other].name);
+            findings.rows.push(Finding::of_ratio(&work, "CPU per request", ratios, Bound::AtMost(bound), ""));
+        }
+        let latency = |index: usize| median(one[index].iter().map(|sample| sample.p50_us));
+        let [ours, haproxy] = [latency(2) - latency(0), latency(3) - latency(4)].map(short);
+        let added = format!("{ours} µs; HAProxy adds {haproxy} µs");
+        findings.rows.push(Finding::reported(&format!("latency that forwarding adds to a {command}"), added));
+        for (index, endpoint) in endpoints.iter().enumerate() {
+            let cpu = |process: usize| short(median(many[index].iter().map(|it| it.cpu_us[process])));
+            lines.push(vec![
+                format!("{command} at {}", endpoint.name),
+                (0..endpoint.pids.len()).map(cpu).collect::<Vec<_>>().join(" + "),
+                short(median(many[index].iter().map(|sample| sample.rate))),
+                short(latency(index)),
+            ]);
+        }
+    }
+    findings.paragraph(&format!(
+        "Each master has one replica, and {keys} keys. The peer gets `WAIT 1` with each SET, in the same packet."
+    ));
+    findings.table(&["", "CPU µs: master + replica + HAProxy", "requests/s", "p50 µs of one client"], lines);
+    Ok(())
+}
+
+/// Jobs a second of one worker, with one sender and with ten.
+pub fn jobs(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
+    let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+    let modules = node_modules_with("bullmq", &format!("{tests}/../target/tmp"), &NODE_PACKAGES);
+    let modules = modules.map_err(|why| anyhow!("BullMQ cannot be installed: {why}"))?;
+    let (set, peers) = (replica_set(context, 2, None), peers(context, 2, None));
+    let ports = [set.service_address(0).port(), set.service_address(1).port(), peers[0].port];
+    let programs =
+        [("BullMQ", &["node", "bullmq_rate.js"][..]), ("Sidekiq", &["sidekiq", "-r", "./sidekiq_rate.rb"])];
+    for ((library, words), senders) in programs.into_iter().flat_map(|it| [(it, "1"), (it, "10")]) {
+        let rates = context.in_turn(&ports, |port| {
+            let mut command = Command::new("timeout");
+            command.args(["--foreground", "120"]).args(words).current_dir(format!("{tests}/clients"));
+            command.env("NODE_PATH", &modules).env("PORTS", port.to_string()).env("SENDERS", senders);
+            let output =
+                command.env("JOBS", context.count(3000).to_string()).stdin(Stdio::null()).output()?;
+            let text = String::from_utf8_lossy(&output.stdout);
+            let rate = text.lines().find_map(|line| line.strip_prefix("rate ")?.parse::<f64>().ok());
+            rate.with_context(|| {
+                format!("{library} gives no rate: {}", String::from_utf8_lossy(&output.stderr))
+            })
+        })?;
+        for (own, member) in rates.iter().zip(["master", "replica"]) {
+            let ratios = own.iter().zip(&rates[2]).map(|(ours, peer)| ours / peer).collect();
+            let [ours, peer] = [own, &rates[2]].map(|rates| median(rates.iter().copied()));
+            let work = format!(
+                "{library}, {senders} at a time, at the {member}'s service port, against the peer without WAIT"
+            );
+            let figures = format!("{ours:.0}/s against {peer:.0}/s");
+            findings.rows.push(Finding::of_ratio(&work, "jobs", ratios, Bound::AtLeast(0.8), &figures));
+        }
+    }
+    Ok(())
+}
+
+/// The memory of a connection that a replica forwards, after one request.
+pub fn idle_connections(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
+    let (count, set) = (context.count(1000), replica_set(context, 2, None));
+    allow_open_files(count + 1000);
+    let resident_kib = || set.nodes[0].resident_kib() + set.nodes[1].resident_kib();
+    ensure!(set.service_client(1).try_call(&["SET", "k", "v"])?.is_ok());
+    let before_kib = resident_kib();
+    let mut clients: Vec<_> = (0..count).map(|_| set.service_client(1)).collect();
+    for client in &mut clients {
+        ensure!(client.try_call(&["SET", "k", "v"])?.is_ok());
+    }
+    let each_kib = resident_kib().saturating_sub(before_kib) as f64 / count as f64;
+    let work = format!("resident memory on both nodes for each of {count} idle forwarded connections");
+    findings.rows.push(Finding::of_largest(&work, &[each_kib], " KB", 64.0));
+    Ok(())
+}

@@ -1,0 +1,18 @@
+//! Sends random commands, transactions and scripts to a node and to its peers. The node must give the answers
+//! of one of them, and end with the same data. When it differs, the sequence is reduced to a short one that
+//! still shows the difference. Modules in layer order, lowest first.
+
+/// Templates of commands that only the newest peers have.
+mod newer_forms;
+/// The steps of clients.
+pub mod step;
+/// Random sequences of steps.
+pub mod generator;
+/// Whether two replies say the same.
+mod same;
+/// A connection to any of the servers.
+mod connection;
+/// A node and its peers, which get the same commands.
+pub mod pair;
+/// Shortens a sequence that shows a difference.
+pub mod shrink;

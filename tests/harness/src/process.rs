@@ -1,0 +1,279 @@
+//! One node as a real process. It is started with options, can be killed, and can be started again on the
+//! same directory. It ends with the test process, however that ends, because its standard input is a pipe
+//! from there ([`die_with_test`]).
+
+use std::fs::File;
+use std::io::Read;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::client::Client;
+use crate::ports::free_port;
+
+/// How long a node may take to serve after its start, or to stop.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Path of the binary under test. The test suites pass `env!("CARGO_BIN_EXE_holdfast-under-test")`.
+pub type Binary = &'static str;
+
+/// Environment variable that makes a node end when its standard input is closed. `programs/under_test.rs`
+/// implements this.
+const DIE_WITH_STDIN: &str = "HOLDFAST_TEST_DIE_WITH_STDIN";
+
+/// A node. Its directory and port stay when its process ends.
+pub struct Node {
+    program: Vec<String>,
+    directory: PathBuf,
+    /// The data port.
+    pub port: u16,
+    host: Ipv4Addr,
+    config: Option<String>,
+    options: Vec<String>,
+    environment: Vec<(String, String)>,
+    child: Option<Child>,
+}
+
+impl Node {
+    /// A node that is not started yet. Its data is in `directory`.
+    pub fn new(binary: Binary, directory: &Path, options: &[&str]) -> Self {
+        Self::of_program(&[binary, "server"], directory, options)
+    }
+
+    /// As [`Self::new`], with another program that takes the same options as a node, such as redis-server.
+    pub fn of_program(program: &[&str], directory: &Path, options: &[&str]) -> Self {
+        std::fs::create_dir_all(directory).expect("the node's directory can be made");
+        let owned = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<String>>();
+        let (program, options) = (owned(program), owned(options));
+        Self {
+            program,
+            directory: directory.to_owned(),
+            port: free_port(),
+            host: Ipv4Addr::LOCALHOST,
+            config: None,
+            options,
+            environment: Vec::new(),
+            child: None,
+        }
+    }
+
+    /// A started node.
+    pub fn started(binary: Binary, directory: &Path, options: &[&str]) -> Self {
+        let mut node = Self::new(binary, directory, options);
+        node.start();
+        node
+    }
+
+    /// From the next start on, the node reads this configuration file. Options override it.
+    pub fn set_config(&mut self, path: &str) {
+        self.config = Some(path.to_owned());
+    }
+
+    /// From the next start on, the node runs in this network namespace, at this address.
+    pub fn move_to(&mut self, namespace: &str, host: Ipv4Addr) {
+        self.run_within(&["ip", "netns", "exec", namespace]);
+        self.host = host;
+    }
+
+    /// From the next start on, the node runs this program, such as another version of holdfast. Its first
+    /// arguments follow its path.
+    pub fn set_program<W: AsRef<str>>(&mut self, program: &[W]) {
+        self.program = program.iter().map(|word| word.as_ref().to_owned()).collect();
+    }
+
+    /// From the next start on, the node has this address.
+    pub fn set_address(&mut self, host: Ipv4Addr, port: u16) {
+        (self.host, self.port) = (host, port);
+    }
+
+    /// From the next start on, the node is started by this program, which must replace itself by the node's
+    /// process.
+    pub fn run_within(&mut self, program: &[&str]) {
+        self.program.splice(0..0, program.iter().map(|&word| word.to_owned()));
+    }
+
+    /// The address at which the node listens for clients.
+    pub fn address(&self) -> SocketAddr {
+        (self.host, self.port).into()
+    }
+
+    /// From the next start on, the node has this variable in its environment.
+    pub fn set_environment(&mut self, name: &str, value: &str) {
+        self.environment.push((name.to_owned(), value.to_owned()));
+    }
+
+    /// The node's directory.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// From the next start on, the node also has these options.
+    pub fn add_options(&mut self, options: &[&str]) {
+        self.options.extend(options.iter().map(|&option| option.to_owned()));
+    }
+
+    /// Whether its process was started and not stopped since.
+    pub fn is_running(&self) -> bool {
+        self.child.is_some()
+    }
+
+    /// The process id of the running process.
+    pub fn pid(&self) -> u32 {
+        self.child.as_ref().expect("the node runs").id()
+    }
+
+    /// Starts the process and waits until it answers PING.
+    pub fn start(&mut self) {
+        self.spawn();
+        self.wait_until_serves();
+    }
+
+    /// Waits until the spawned process answers PING.
+    pub fn wait_until_serves(&mut self) {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            if let Ok(mut client) = Client::connect(self.address())
+                && matches!(client.try_call(&["PING"]), Ok(reply) if reply.is_pong() || reply.is_error_code("NOAUTH"))
+            {
+                return;
+            }
+            if let Some(status) =
+                self.child.as_mut().expect("just spawned").try_wait().expect("the child can be asked")
+            {
+                panic!("the node ended with {status} instead of serving:\n{}", self.log());
+            }
+            assert!(Instant::now() < deadline, "the node does not serve after {TIMEOUT:?}:\n{}", self.log());
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    /// Starts the process without waiting for it.
+    pub fn spawn(&mut self) {
+        assert!(self.child.is_none(), "the node runs already");
+        let output = File::options().create(true).append(true).open(self.directory.join("stdout.log"));
+        let output = output.expect("the node's directory can be written");
+        let child = Command::new(&self.program[0])
+            .args(&self.program[1..])
+            .args(&self.config)
+            .args(["--port", &self.port.to_string(), "--bind", &self.host.to_string(), "--dir"])
+            .arg(&self.directory)
+            .args(["--enable-debug-command", "local"])
+            .args(&self.options)
+            .env(DIE_WITH_STDIN, "yes")
+            .envs(self.environment.iter().map(|(name, value)| (name, value)))
+            .stdin(Stdio::piped())
+            .stdout(output.try_clone().expect("a file can be shared"))
+            .stderr(output)
+            .spawn()
+            .expect("the binary under test can be started");
+        self.child = Some(child);
+    }
+
+    /// Waits until the process ends by itself.
+    pub fn wait(&mut self) -> ExitStatus {
+        let deadline = Instant::now() + TIMEOUT;
+        let mut child = self.child.take().expect("the node runs");
+        loop {
+            if let Some(status) = child.try_wait().expect("the child can be asked") {
+                return status;
+            }
+            if Instant::now() > deadline {
+                child.kill().expect("the child can be killed");
+                child.wait().expect("the child can be waited for");
+                panic!("the node does not stop after {TIMEOUT:?}:\n{}", self.log());
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    /// Kills the process with SIGKILL.
+    pub fn kill(&mut self) {
+        let mut child = self.child.take().expect("the node runs");
+        child.kill().expect("the child can be killed");
+        child.wait().expect("the child can be waited for");
+    }
+
+    /// Stops the process with SIGTERM and waits for its end.
+    pub fn terminate(&mut self) -> ExitStatus {
+        self.signal(libc::SIGTERM);
+        self.wait()
+    }
+
+    /// Sends a signal to the process.
+    pub fn signal(&self, signal: i32) {
+        let pid = rustix::process::Pid::from_raw(self.pid() as i32).expect("a child's id is not 0");
+        let signal = rustix::process::Signal::from_named_raw(signal).expect("a signal's number");
+        rustix::process::kill_process(pid, signal).expect("the child can be signalled");
+    }
+
+    /// Waits until SIGSTOP has stopped every thread. A thread on another core runs on for a moment after the
+    /// signal was sent.
+    pub fn wait_until_stopped(&self) {
+        let threads = format!("/proc/{}/task", self.pid());
+        let runs = || {
+            let entries = std::fs::read_dir(&threads).expect("the node is there");
+            // A thread that has ended in the meantime does not run.
+            let stats = entries
+                .flatten()
+                .filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+            let states: Vec<char> =
+                stats.filter_map(|stat| stat.rsplit_once(") ")?.1.chars().next()).collect();
+            states.iter().any(|state| !matches!(state, 'T' | 't' | 'Z' | 'X'))
+        };
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
+        while runs() {
+            assert!(std::time::Instant::now() < deadline, "SIGSTOP does not stop the node");
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+    }
+
+    /// Resident memory of the process, in KiB.
+    pub fn resident_kib(&self) -> u64 {
+        self.status_kib("VmRSS:")
+    }
+
+    /// Virtual memory of the process, in KiB. It includes memory that was never touched.
+    pub fn virtual_kib(&self) -> u64 {
+        self.status_kib("VmSize:")
+    }
+
+    fn status_kib(&self, field: &str) -> u64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("the node runs");
+        let line = status.lines().find(|line| line.starts_with(field)).expect("Linux tells the sizes");
+        line.split_whitespace().nth(1).and_then(|number| number.parse().ok()).expect("a number of KiB")
+    }
+
+    /// A client connected to the node.
+    pub fn client(&self) -> Client {
+        Client::connect(self.address()).expect("the node accepts connections")
+    }
+
+    /// What the process has printed so far.
+    pub fn log(&self) -> String {
+        let mut text = String::new();
+        if let Ok(mut file) = File::open(self.directory.join("stdout.log")) {
+            file.read_to_string(&mut text).expect("the log is text");
+        }
+        text
+    }
+}
+
+/// Called by a program under test. If a test has started it, it ends when the test's process ends.
+pub fn die_with_test() {
+    if std::env::var_os(DIE_WITH_STDIN).is_some() {
+        std::thread::spawn(|| {
+            let end = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+            eprintln!("the test process has ended ({end:?}), so this node ends, too");
+            std::process::abort();
+        });
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        if self.child.is_some() {
+            self.kill();
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! The archive of a simulated cluster: a storage that fails now and then, an intruder, and moments that are
+//! noted during the run, to be restored after it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+use bytes::Bytes;
+use holdfast_archive::catalog::{self, Catalog};
+use holdfast_archive::contents::{self, Mark, encode_log, epoch_before};
+use holdfast_archive::names::{self, LogName, Object, StretchId};
+use holdfast_archive::objects::{InMemory, Listed, Objects};
+use holdfast_archive::{ArchiveError, Result};
+use holdfast_ids::{ShardId, SlotId, SlotSequence};
+use holdfast_storage::log::format::finish_crcs;
+use holdfast_storage::log::{RecordHeader, RecordKind, encode_record};
+use holdfast_storage::mutation::{BodyBuilder, Mutation};
+use holdfast_storage::platform::clock::wall_clock_ms;
+use holdfast_storage::store::Store;
+
+use super::running_node::CurrentNode;
+use crate::history::Tick;
+
+/// What is done to the archive behind the masters' backs, once in a run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Intrusion {
+    /// A clone of the cluster begins exactly where the archive ends, claims the stretch, and writes.
+    TakeOver,
+    /// A clone with an older log writes a stretch of its own.
+    Fork,
+    /// The shard's images and its newest log are deleted.
+    Deletion,
+}
+
+/// A storage of which some writes fail: half of them are lost, and of half only the answer is.
+#[derive(Default)]
+pub struct Storage {
+    objects: InMemory,
+    puts: AtomicU64,
+    /// No write fails any more.
+    pub is_sound: AtomicBool,
+}
+
+impl Objects for Storage {
+    fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
+        match self.puts.fetch_add(1, Relaxed) % 29 {
+            _ if self.is_sound.load(Relaxed) => return self.objects.put(name, bytes),
+            0 => {}
+            1 => self.objects.put(name, bytes)?,
+            _ => return self.objects.put(name, bytes),
+        }
+        Err(ArchiveError::Storage("no answer".into()))
+    }
+
+    fn get(&self, name: &str, part: Option<Range<u64>>) -> Result<Option<Bytes>> {
+        self.objects.get(name, part)
+    }
+
+    fn list(&self, folder: &str, after: &str) -> Result<Vec<Listed>> {
+        self.objects.list(folder, after)
+    }
+
+    fn folders(&self) -> Result<Vec<String>> {
+        self.objects.folders()
+    }
+
+    fn delete(&self, name: &str) -> Result<()> {
+        self.objects.delete(name)
+    }
+}
+
+/// A moment of the run.
+pub struct Noted {
+    /// When it was.
+    pub at: Tick,
+    /// What the earliest and the latest of the nodes' clocks showed, ms.
+    pub clocks: (u64, u64),
+    /// Where the masters' logs ended.
+    pub mark: Mark,
+}
+
+/// The archive of a run.
+#[derive(Default)]
+pub struct Archive {
+    /// Its storage.
+    pub storage: Arc<Storage>,
+    /// The moments.
+    pub noted: Vec<Noted>,
+    /// The run may lose acknowledged writes (`write-ack local`).
+    pub may_lose: bool,
+    /// What is to happen after so many moments have been noted.
+    pub planned: Option<(usize, Intrusion)>,
+    /// What has happened.
+    pub intrusion: Option<Intrusion>,
+}
+
+impl Archive {
+    /// An archive to which nodes upload from their next start on.
+    pub fn begin(may_lose: bool) -> Self {
+        let archive = Self { may_lose, ..Self::default() };
+        holdfast_server::lifecycle::simulation::ARCHIVE.set(Some(archive.storage.clone()));
+        holdfast_server::lifecycle::simulation::ARCHIVE_STATES.take();
+        holdfast_server::lifecycle::simulation::REPAIRS.take();
+        archive
+    }
+
+    /// Plans an intrusion for three runs of four.
+    pub fn with_intruder(self, mut rng: fastrand::Rng) -> Self {
+        let kinds = [Intrusion::TakeOver, Intrusion::Fork, Intrusion::Deletion];
+        let (after, kind) = (rng.usize(..400), kinds.get(rng.usize(..4)).copied());
+        Self { planned: kind.map(|kind| (after, kind)), ..self }
+    }
+
+    /// Does it to the shard of this store. A clone's one write empties `slot`.
+    /// `None` if the archive is not far enough yet.
+    fn intrude(&self, kind: Intrusion, store: &Store, slot: SlotId) -> Option<()> {
+        let (objects, sound) = (&self.storage.objects, "a storage in memory does not fail");
+        let cluster = *catalog::clusters(objects).expect(sound).first()?;
+        let catalog = Catalog::read(self.storage.clone(), cluster, &[]).expect(sound);
+        let stretch = catalog.heads(store.shard_id()).pop()?;
+        let (last, mut complete) = (stretch.pieces.last()?.name, stretch.complete.clone()?);
+        let (mut id, own) = (stretch.id, objects.list(&stretch.id.folder(), "").expect(sound));
+        let own = own.iter().filter_map(|listed| Some((&listed.name, names::parse(&listed.name)?.1)));
+        match kind {
+            Intrusion::Deletion => {
+                let is_hit = |object| matches!(object, Object::Images(..)) || object == Object::Log(last);
+                own.filter(|(_, object)| is_hit(*object))
+                    .for_each(|(name, _)| objects.delete(name).expect(sound));
+                return Some(());
+            }
+            Intrusion::TakeOver => complete.claim.turn += 1,
+            Intrusion::Fork => {
+                id = StretchId { number: catalog.stretches.iter().map(|own| own.id.number + 1).max()?, ..id };
+                for (name, object) in own {
+                    let (mut bytes, copy) =
+                        (objects.read(name, None).expect(sound).to_vec(), id.name(object));
+                    if let Object::Index(_) = object {
+                        bytes = contents::encode(&copy, &contents::Index::decode(name, &bytes).expect(sound));
+                    }
+                    objects.put(&copy, bytes).expect(sound);
+                }
+            }
+        }
+        let (mut body, mut record) = (BodyBuilder::default(), Vec::new());
+        body.push(&Mutation::FlushSlot);
+        let header = RecordHeader {
+            kind: RecordKind::Mutations,
+            flags: 0,
+            slot,
+            epoch: last.epoch,
+            sequence: SlotSequence(store.slots().with(slot, |data| data.sequence().0) + 1),
+            wall_clock_ms: stretch.last_ms() + 1,
+        };
+        encode_record(&mut record, &header, body.finish());
+        finish_crcs(&mut record, last.end);
+        let end = holdfast_ids::Lsn(last.end.0 + record.len() as u64);
+        let piece = LogName { first: last.end, end, newest_ms: header.wall_clock_ms, ..last };
+        (complete.lsn, complete.epoch, complete.claim.writer) = (end.0, last.epoch.0, 666);
+        let name = id.name(Object::Complete);
+        objects.put(&name, contents::encode(&name, &complete)).expect(sound);
+        objects
+            .put(&id.name(Object::Log(piece)), encode_log(id.shard, &piece, Vec::new(), &record))
+            .expect(sound);
+        Some(())
+    }
+
+    /// Notes the present moment. No node is in the middle of a step, so it is what a mark would be.
+    /// An intrusion that is due hits the shard with `slot`.
+    pub fn note(&mut self, at: Tick, slot: SlotId, nodes: usize, stores: impl Iterator<Item = Arc<Store>>) {
+        let clocks: BTreeSet<u64> =
+            (0..nodes).map(|node| (CurrentNode::enter(node), wall_clock_ms()).1).collect();
+        let mut ends: BTreeMap<ShardId, _> = BTreeMap::new();
+        for store in stores.filter(|store| store.slots().are_open_to_commands() && store.is_complete()) {
+            let mut holds_keys = false;
+            store.slots().with_if_unlocked(slot, |data| holds_keys = data.holds_keys());
+            if let Some((_, kind)) = self.planned.filter(|(after, _)| self.noted.len() >= *after)
+                && holds_keys
+                && self.intrude(kind, &store, slot).is_some()
+            {
+                super::trace::note(format_args!("FAULT in the archive: {kind:?}"));
+                (self.planned, self.intrusion) = (None, Some(kind));
+            }
+            let (end, log) = (store.log().end(), store.log());
+            let place = (end.epoch, end.lsn, epoch_before(&log.epoch_history(), end.lsn));
+            ends.entry(store.shard_id()).and_modify(|known| *known = place.max(*known)).or_insert(place);
+        }
+        let shards = ends.into_iter().map(|(shard, (_, lsn, epoch))| (shard.0, lsn.0, epoch.0)).collect();
+        let clocks =
+            (clocks.first().copied().unwrap_or_default(), clocks.last().copied().unwrap_or_default());
+        self.noted.push(Noted { at, clocks, mark: Mark { at_ms: u64::MAX, shards, backup: None } });
+    }
+}

@@ -1,0 +1,150 @@
+//! Nodes that only half work: they do not receive, do not send, reach some others only, lose many packets, or
+//! their disk or their workers hang. Clients still reach them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_ids::SlotId;
+use holdfast_storage::platform::simulation::disk::Faults;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::caller::{Caller, Sent};
+use super::findings::Finding;
+use super::run::Simulation;
+use super::trace::note;
+
+/// Writes are tried in this many equal parts of all slots.
+const PARTS: u32 = 6;
+/// They must be answered within this time.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(6);
+/// After this time a client asks another node. If the master has `appendfsync always` and its replicas have
+/// not, a write takes up to a second.
+const TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Time between two attempts.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// What does not work.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum HalfDeath {
+    /// It receives nothing from other nodes.
+    Deaf,
+    /// Other nodes receive nothing from it.
+    Mute,
+    /// It and these nodes do not reach each other.
+    Apart(Vec<usize>),
+    /// It loses half of all packets.
+    Lossy,
+    /// The syncs of its log do not end.
+    DiskHangs,
+    /// It serves no client.
+    WorkersHang,
+}
+
+impl HalfDeath {
+    /// A random one for this node, one of `nodes`.
+    pub fn pick(rng: &mut fastrand::Rng, node: usize, nodes: usize) -> Self {
+        match rng.u32(..6) {
+            0 => Self::Deaf,
+            1 => Self::Mute,
+            2 => {
+                let mut others: Vec<usize> = (0..nodes).filter(|other| *other != node).collect();
+                rng.shuffle(&mut others);
+                others.truncate(rng.usize(1..nodes - 1));
+                Self::Apart(others)
+            }
+            3 => Self::Lossy,
+            4 => Self::DiskHangs,
+            _ => Self::WorkersHang,
+        }
+    }
+
+    /// Its name in a report.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Deaf => "deaf",
+            Self::Mute => "mute",
+            Self::Apart(_) => "apart",
+            Self::Lossy => "lossy",
+            Self::DiskHangs => "disk-hangs",
+            Self::WorkersHang => "workers-hang",
+        }
+    }
+
+    /// How soon the node's slots must be served again, by itself or by another node, if nothing else goes
+    /// wrong. The node timeout is a second here, a lagging replica is dropped after two, and a thread counts
+    /// as hanging after five.
+    pub fn served_after(&self) -> Duration {
+        Duration::from_secs(if *self == Self::WorkersHang { 9 } else { 5 })
+    }
+}
+
+impl Simulation {
+    /// Makes a node half dead, or well again.
+    pub fn set_half_death(&mut self, node: usize, how: &HalfDeath, is_on: bool) {
+        let others: Vec<usize> = (0..self.nodes.len()).filter(|other| *other != node).collect();
+        match how {
+            HalfDeath::Deaf => self.set_cut_between(&others, &[node], is_on),
+            HalfDeath::Mute => self.set_cut_between(&[node], &others, is_on),
+            HalfDeath::Apart(from) => {
+                self.set_cut_between(&[node], from, is_on);
+                self.set_cut_between(from, &[node], is_on);
+            }
+            HalfDeath::Lossy => {
+                for other in others {
+                    let (a, b) = (self.nodes[node].name.clone(), self.nodes[other].name.clone());
+                    self.set_lossy(&a, &b, is_on);
+                }
+            }
+            HalfDeath::DiskHangs => {
+                let faults = Faults { hangs: true, ..Faults::default() };
+                self.set_disk_faults(node, is_on.then_some(faults));
+            }
+            HalfDeath::WorkersHang => self.world.set_workers_hang(node, is_on),
+        }
+    }
+
+    /// Checks that clients can write everywhere although a node is half dead.
+    ///
+    /// # Errors
+    /// When they cannot.
+    pub fn check_served(&mut self) -> Result<(), String> {
+        let part_of = |key: &str| u32::from(SlotId::of_key(key.as_bytes()).number()) * PARTS / 16_384;
+        let key_in = |part| (0..).map(|number| format!("half{number}")).find(|key| part_of(key) == part);
+        match self.write_all((0..PARTS).filter_map(key_in), ANSWERED_WITHIN) {
+            true => Ok(()),
+            false => {
+                Err(format!("{}: not all slots are served while a node is half dead", Finding::WritesHang))
+            }
+        }
+    }
+
+    /// Whether a write to each of these keys is acknowledged within this time.
+    pub fn write_all(&mut self, keys: impl Iterator<Item = String>, within: Duration) -> bool {
+        // A write may wait for a sync that is under way, and for its own, at the master and at a replica.
+        let patience = TIMEOUT + 4 * (self.conditions.sync + self.conditions.round_trip);
+        let mut clients = Vec::new();
+        for key in keys {
+            let rng = fastrand::Rng::with_seed(self.rng.u64(..));
+            clients.push((Caller::new(self.addresses(), patience, rng), Arc::from(key)));
+        }
+        let written = self.run_as_operator(within, async move {
+            let mut writes = JoinSet::new();
+            clients.into_iter().for_each(|(caller, key)| drop(writes.spawn_local(write(caller, key))));
+            while writes.join_next().await.is_some() {}
+        });
+        written.is_some()
+    }
+}
+
+/// Tries to write until that succeeds.
+async fn write(mut caller: Caller, key: Arc<str>) {
+    loop {
+        match caller.send(&key, &["SET", &key, "x"]).await {
+            Sent::Reply(reply) if reply.is_ok() => return,
+            other => note(format_args!("{key} cannot be written: {other:?}")),
+        }
+        sleep(PAUSE).await;
+    }
+}

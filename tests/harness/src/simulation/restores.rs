@@ -1,0 +1,202 @@
+//! Restores moments of a run from its archive, and compares them with what the clients were told.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use holdfast_archive::catalog::{self, Catalog};
+use holdfast_archive::objects::Objects;
+use holdfast_archive::plan::{Moment, PlanError, plan};
+use holdfast_archive::prune::prune;
+use holdfast_archive::restore::{Restored, restore};
+use holdfast_archive::stretch::CLOCKS_DIFFER_MS_MAX;
+use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_server::lifecycle::simulation::{ARCHIVE_STATES, REPAIRS};
+use holdfast_storage::types::ValueRef;
+
+use super::archive::{Archive, Intrusion, Noted};
+use super::findings::Finding;
+use super::load::Load;
+use super::run::Simulation;
+use super::trace::note;
+use crate::history::Tick;
+
+/// So many marks and so many times are restored after a run.
+const MOMENTS: usize = 30;
+/// A key that is written at the beginning and never again, so that later indexes use its first image.
+pub const WRITTEN_ONCE: &str = "once";
+/// After the last fault the masters have looked at their archive within this time, and mended it.
+const MENDING: Duration = Duration::from_secs(8);
+
+fn restored(catalog: &Catalog, moment: &Moment, slots: &[SlotId]) -> Result<Restored, PlanError> {
+    Ok(restore(&catalog.objects, &plan(catalog, moment)?, slots, &mut |_| ())?)
+}
+
+impl Simulation {
+    /// Checks the archive, if the run has one. The load must have ended.
+    ///
+    /// # Errors
+    /// The first moment that is not as it was.
+    pub fn check_archive(&mut self, load: &Load) -> Result<(), String> {
+        let Some(archive) = self.archive.take() else { return Ok(()) };
+        archive.storage.is_sound.store(true, Relaxed);
+        self.run_for(if archive.intrusion.is_some() { MENDING } else { Duration::from_secs(3) });
+        self.coverage.add("archive-intrusions", archive.intrusion.is_some().into());
+        let checked = self.wait_for_ok(&archive).and_then(|()| self.check_moments(&archive, load));
+        checked.map_err(|what| format!("{}: {what}", Finding::Archive))
+    }
+
+    /// Returns when all masters say `ok`. An operator repairs only a fork, and only where a master reports
+    /// one: so a master that says `ok` wrongly is left as it is, and the restore shows it.
+    fn wait_for_ok(&mut self, archive: &Archive) -> Result<(), String> {
+        let mut troubles = Vec::new();
+        for _ in 0..MENDING.as_secs() {
+            troubles.clear();
+            for (master, _) in self.shards() {
+                let id = self.nodes[master].store().ok_or("a master does not run")?.node_id();
+                let (state, is_repairing) =
+                    ARCHIVE_STATES.with_borrow(|states| states.get(&id).copied()).unwrap_or_default();
+                let has_clone = archive.intrusion.is_some_and(|kind| kind != Intrusion::Deletion);
+                if state == "forked" && !is_repairing && (has_clone || archive.may_lose) {
+                    self.coverage.add("archive-forks", 1);
+                    REPAIRS.with_borrow_mut(|asked| asked.insert(id));
+                }
+                troubles.extend((state != "ok" || is_repairing).then(|| format!("n{master} says {state}")));
+            }
+            if troubles.is_empty() {
+                return Ok(());
+            }
+            self.run_for(Duration::from_secs(1));
+        }
+        Err(troubles.join(", "))
+    }
+
+    fn check_moments(&mut self, archive: &Archive, load: &Load) -> Result<(), String> {
+        let objects: Arc<dyn Objects> = archive.storage.clone();
+        let [cluster] = catalog::clusters(&*objects).map_err(|error| error.to_string())?[..] else {
+            return Err("not one cluster".into());
+        };
+        let read = || Catalog::read(objects.clone(), cluster, &[]).map_err(|error| error.to_string());
+        let catalog = read()?;
+        if !archive.may_lose
+            && archive.intrusion.is_none()
+            && catalog.stretches.iter().any(|stretch| stretch.has_lost_records())
+        {
+            return Err("it has records that were never committed".into());
+        }
+        let slots: BTreeSet<SlotId> =
+            self.watched.iter().copied().chain([SlotId::of_key(WRITTEN_ONCE.as_bytes())]).collect();
+        let slots = Vec::from_iter(slots);
+        self.check_newest(&catalog, &slots)?;
+        let living = catalog.shards().into_iter().filter(|(_, gone_ms)| gone_ms != &Some(0));
+        let shards: BTreeSet<[u8; 20]> = living.map(|(shard, _)| shard.0).collect();
+        let has_all = |noted: &&Noted| {
+            shards.iter().all(|shard| noted.mark.shards.iter().any(|(own, ..)| own == shard))
+        };
+        let mut marks: Vec<&Noted> = archive.noted.iter().filter(has_all).collect();
+        self.rng.shuffle(&mut marks);
+        for noted in marks.into_iter().take(if archive.may_lose { 0 } else { MOMENTS }) {
+            let mut mark = noted.mark.clone();
+            mark.shards.retain(|(shard, ..)| shards.contains(shard));
+            self.check_moment(&catalog, &Moment::Mark(mark), &slots, (noted.at, noted.at), load, archive)?;
+            // With clocks that differ, a time is some moment from when the first shows it to when the last
+            // does.
+            let at_ms = noted.clocks.0.midpoint(noted.clocks.1);
+            let first = archive.noted.iter().take_while(|noted| noted.clocks.1 < at_ms).last();
+            let last = archive.noted.iter().rev().take_while(|noted| noted.clocks.0 > at_ms).last();
+            if archive.noted.iter().all(|noted| noted.clocks.1 - noted.clocks.0 < CLOCKS_DIFFER_MS_MAX) {
+                let between = (first.map_or(0, |noted| noted.at), last.map_or(Tick::MAX, |noted| noted.at));
+                self.check_moment(&catalog, &Moment::Time(at_ms), &slots, between, load, archive)?;
+            }
+        }
+        let horizon_ms = archive.noted[archive.noted.len() * 3 / 4].clocks.0 + CLOCKS_DIFFER_MS_MAX;
+        for own in catalog
+            .shards()
+            .keys()
+            .filter_map(|shard| catalog.of_shard(*shard).rfind(|stretch| stretch.complete.is_some()))
+        {
+            let mut pruned = || {
+                prune(&*objects, own.id, horizon_ms, 0)
+                    .map(|pruned| self.coverage.add("archive-deleted", pruned.deleted))
+            };
+            // The folder of a shard that has left may be gone by now.
+            pruned().or_else(|error| {
+                if catalog.shards()[&own.id.shard].is_some() { Ok(()) } else { Err(error.to_string()) }
+            })?;
+        }
+        self.check_newest(&read()?, &slots).map_err(|what| format!("after old objects were deleted: {what}"))
+    }
+
+    fn check_newest(&mut self, catalog: &Catalog, slots: &[SlotId]) -> Result<(), String> {
+        let newest = restored(catalog, &Moment::Newest, slots)
+            .map_err(|error| format!("the newest moment: {error}"))?;
+        let mut served = BTreeMap::new();
+        for (master, _) in self.shards() {
+            let (store, ranges) =
+                (self.nodes[master].store().ok_or("a master does not run")?, self.ranges_of(master));
+            for &slot in slots
+                .iter()
+                .filter(|slot| ranges.iter().any(|&(first, last)| (first..=last).contains(&slot.number())))
+            {
+                served
+                    .insert(slot, store.slots().with(slot, |data| data.keyspace(DatabaseId::ZERO).digest()));
+            }
+        }
+        let digest =
+            |slot: &SlotId| newest.slots.get(slot).map_or(0, |data| data.keyspace(DatabaseId::ZERO).digest());
+        match slots.iter().find(|slot| served.get(slot) != Some(&digest(slot))) {
+            Some(slot) => Err(format!("at the newest moment slot {slot} is not what its master has")),
+            None => Ok(()),
+        }
+    }
+
+    /// The sets must have all that was acknowledged before `first`, and nothing that was sent after `last`.
+    fn check_moment(
+        &mut self,
+        catalog: &Catalog,
+        moment: &Moment,
+        slots: &[SlotId],
+        (first, last): (Tick, Tick),
+        load: &Load,
+        archive: &Archive,
+    ) -> Result<(), String> {
+        let restored = match restored(catalog, moment, slots) {
+            Ok(restored) if restored.on_their_way.is_empty() => restored,
+            // A master's newest records may never be committed, and a member that has copied everything has
+            // no older log.
+            Ok(_) | Err(PlanError::Lacks(_) | PlanError::TooEarly | PlanError::TimeCameTwice(..)) => {
+                self.coverage.add("moments-refused", 1);
+                return Ok(());
+            }
+            // An old moment may be deleted, or have two histories. The newest one never is refused.
+            Err(error)
+                if archive.intrusion.is_some_and(|kind| {
+                    kind == Intrusion::Deletion || matches!(error, PlanError::Forked(_))
+                }) =>
+            {
+                self.coverage.add("moments-refused", 1);
+                return Ok(());
+            }
+            Err(error) => return Err(format!("{moment:?}: {error}")),
+        };
+        for name in load.ledger.names() {
+            let keys = restored
+                .slots
+                .get(&SlotId::of_key(name.as_bytes()))
+                .map(|data| data.keyspace(DatabaseId::ZERO));
+            let found: BTreeSet<u64> = match keys.and_then(|keys| keys.peek(name.as_bytes(), 0)) {
+                Some(ValueRef::Set(set)) => {
+                    set.iter().filter_map(|member| std::str::from_utf8(&member).ok()?.parse().ok()).collect()
+                }
+                _ => BTreeSet::new(),
+            };
+            load.ledger
+                .judge_between(&name, &found, first, last)
+                .map_err(|what| format!("{moment:?}, from {first} to {last}: {what}"))?;
+        }
+        note(format_args!("CHECK the moment from {first} to {last} is restored"));
+        self.coverage.add("moments-restored", 1);
+        Ok(())
+    }
+}

@@ -1,0 +1,79 @@
+//! `holdfast cluster create`, and what follows a FORGET at once.
+
+use std::process::Command;
+
+use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
+use holdfast_test_support::wait::TIMEOUT;
+
+const SUITE: Suite = crate::suite("cluster_create");
+
+/// What `holdfast cluster` prints; an error if it fails.
+fn tool<W: AsRef<std::ffi::OsStr>>(verb: &str, words: &[W]) -> Result<String, String> {
+    let output = Command::new(SUITE.binary).args(["cluster", verb]).args(words).output().expect("it starts");
+    if output.status.success() { Ok(text_of(&output)) } else { Err(text_of(&output)) }
+}
+
+#[test]
+fn an_interrupted_run_is_completed_and_a_cluster_is_never_changed() {
+    let cluster = ClusterUnderTest::lone_nodes(SUITE, "again", 5, &[]);
+    let all = cluster.addresses();
+    let create = |nodes: &[usize]| tool("create", &nodes.iter().map(|&node| &all[node]).collect::<Vec<_>>());
+    let refusal = |nodes: &[usize], why: &str| {
+        let text = create(nodes).expect_err(why);
+        assert!(text.contains(why), "{text}");
+    };
+    refusal(&[0, 1, 2], "cannot be divided");
+    refusal(&[0, 0], "the same node");
+    // What a run leaves that was killed halfway.
+    assert!(cluster.ask(0, &["CLUSTER", "ADDSLOTSRANGE", "0", "8191"]).is_ok());
+    assert!(cluster.ask(0, &["CLUSTER", "MEET", "127.0.0.1", &cluster.nodes[1].port.to_string()]).is_ok());
+    refusal(&[0, 2], "which was not named");
+    refusal(&[1, 0, 2, 3], "has slots or a master already");
+    let text = create(&[0, 1, 2, 3]).expect("it is completed");
+    assert!(text.contains("2 of each shard"), "{text}");
+    let epoch = || cluster.ask(0, &["CLUSTER", "SLOTS"]).flat();
+    let before = epoch();
+    assert!(create(&[3, 2, 1, 0]).expect("it is a cluster").contains("nothing was changed"));
+    // As a container that has lost its volume.
+    refusal(&[4, 1, 2, 3], "holdfast cluster add");
+    assert!(cluster.ask(4, &["CLUSTER", "INFO"]).text().contains("cluster_slots_assigned:0"));
+    assert_eq!(epoch(), before);
+}
+
+#[test]
+fn a_node_with_keys_is_refused_before_anything_changes() {
+    let cluster = ClusterUnderTest::lone_nodes(SUITE, "keys", 2, &["--cluster-require-full-coverage", "no"]);
+    assert!(cluster.ask(0, &["CLUSTER", "ADDSLOTSRANGE", "0", "8191"]).is_ok());
+    cluster.wait_until("a write", TIMEOUT, || {
+        Some(cluster.ask(0, &["SET", "b", "1"])).filter(|reply| !reply.is_ok()).map(|reply| reply.to_string())
+    });
+    let text = tool("create", &[cluster.addresses(), vec!["--replicas=0".to_owned()]].concat())
+        .expect_err("it has a key");
+    assert!(text.contains("has keys"), "{text}");
+    assert!(cluster.ask(1, &["CLUSTER", "INFO"]).text().contains("cluster_known_nodes:1"));
+}
+
+#[test]
+fn a_replica_can_be_reset_and_added_in_the_moment_after_it_was_forgotten() {
+    let cluster = ClusterUnderTest::lone_nodes(SUITE, "forgotten", 2, &[]);
+    tool("create", &cluster.addresses()).expect("a master and its replica");
+    assert!(cluster.ask(0, &["SET", "key", "value"]).is_ok());
+    let (mut replica, port) = (cluster.client(1), cluster.nodes[0].port.to_string());
+    for _ in 0..3 {
+        cluster.wait_caught_up(0, 1);
+        let id = cluster.id(1);
+        std::thread::scope(|scope| {
+            let forget = || {
+                let reply = cluster.ask(0, &["CLUSTER", "FORGET", &id]);
+                (!reply.is_ok()).then(|| reply.to_string())
+            };
+            let forgetting =
+                scope.spawn(move || holdfast_test_support::wait::wait_for("FORGET", TIMEOUT, forget));
+            let is_replica = |text: String| text.contains("myself,slave");
+            while is_replica(replica.call(&["CLUSTER", "NODES"]).text()) && !forgetting.is_finished() {}
+            let reply = replica.call(&["CLUSTER", "RESET"]);
+            assert!(!reply.to_string().contains("containing keys"), "{reply}");
+        });
+        tool("add", &[&cluster.addresses()[1], "--replica", "--port", &port]).expect("it is added again");
+    }
+}

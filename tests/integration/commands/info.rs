@@ -1,0 +1,171 @@
+//! The figures of INFO that exporters and boards calculate with.
+
+use std::time::{Duration, Instant};
+
+use holdfast_harness::client::Client;
+use holdfast_harness::cluster::Suite;
+use holdfast_harness::process::Node;
+use holdfast_harness::replica_set::ReplicaSet;
+use tempfile::TempDir;
+
+use crate::BINARY;
+
+const SUITE: Suite = crate::suite("info");
+
+fn start(options: &[&str]) -> (Node, TempDir) {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    (Node::started(BINARY, directory.path(), &[&["--wal-segment-size", "1mb"], options].concat()), directory)
+}
+
+/// Runs commands that are separated by semicolons.
+fn run(client: &mut Client, commands: &str) {
+    for command in commands.split("; ") {
+        let reply = client.call(&command.split(' ').collect::<Vec<_>>());
+        assert!(!reply.is_error_code("ERR"), "{command}: {reply}");
+    }
+}
+
+/// The numbers of these fields, all from one INFO. Parts of a line, such as `avg_ttl`, count as fields.
+fn figures<const N: usize>(client: &mut Client, names: [&str; N]) -> [f64; N] {
+    let text = client.call(&["INFO"]).text();
+    names.map(|name| {
+        let value =
+            text.split(['\r', '\n', ',']).find_map(|part| part.strip_prefix(name)?.strip_prefix([':', '=']));
+        value
+            .and_then(|value| value.parse().ok())
+            .unwrap_or_else(|| panic!("INFO has no number {name}:\n{text}"))
+    })
+}
+
+/// Waits until the field is above 0. `work` is done before each look.
+fn wait_for(client: &mut Client, name: &str, mut work: impl FnMut()) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        work();
+        if figures(client, [name])[0] > 0.0 {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{name} stays 0");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn changes_are_counted_from_the_last_checkpoint_on_also_after_a_restart() {
+    const FIELDS: [&str; 3] = ["rdb_changes_since_last_save", "rdb_saves", "rdb_last_load_keys_loaded"];
+    let (mut node, _directory) = start(&[]);
+    let mut client = node.client();
+    run(&mut client, "SET a 1; MSET b 1 c 1; GET a; DEL missing");
+    assert_eq!(figures(&mut client, FIELDS), [3.0, 0.0, 0.0]);
+    run(&mut client, "SAVE; INCR a; SET d 1");
+    assert_eq!(figures(&mut client, FIELDS), [2.0, 1.0, 0.0]);
+    node.kill();
+    node.start();
+    assert_eq!(figures(&mut node.client(), FIELDS), [2.0, 0.0, 4.0]);
+}
+
+#[test]
+fn expiry_shows_in_the_average_time_to_live_and_in_the_count_of_expired_fields() {
+    let (node, _directory) = start(&[]);
+    let mut client = node.client();
+    run(&mut client, "SET a 1 EX 100000; SET b 1 EX 300000; HSET h f 1 g 1 i 1; HPEXPIRE h 1 FIELDS 2 f g");
+    let [ttl_ms] = figures(&mut client, ["avg_ttl"]);
+    assert!((199e6..=200e6).contains(&ttl_ms), "{ttl_ms}");
+    wait_for(&mut client, "expired_subkeys", || {});
+    assert_eq!(figures(&mut client, ["expired_fields"]), [2.0]);
+    wait_for(&mut client, "expire_cycle_cpu_milliseconds", || {});
+    run(&mut client, "CONFIG RESETSTAT");
+    assert_eq!(figures(&mut client, ["expired_fields"]), [0.0]);
+}
+
+#[test]
+fn memory_adds_up_and_time_above_maxmemory_is_counted() {
+    let (node, _directory) = start(&[]);
+    let mut client = node.client();
+    run(&mut client, "SETRANGE long 9999999 x; EVAL return(1) 0");
+    let names = ["used_memory", "used_memory_overhead", "used_memory_dataset", "used_memory_rss"];
+    let [used, overhead, dataset, resident] = figures(&mut client, names);
+    let names = ["total_system_memory", "allocator_active", "used_memory_lua"];
+    let [machine, active, lua] = figures(&mut client, names);
+    assert_eq!(used, overhead + dataset);
+    assert!(
+        dataset >= 1e7 && active > dataset && machine > resident && lua > 1e4,
+        "{active} {machine} {lua}"
+    );
+    let report = client.call(&["MEMORY", "MALLOC-STATS"]).text();
+    assert!(report.contains("committed"), "{report}");
+    run(&mut client, "CONFIG SET maxmemory 5mb");
+    wait_for(&mut client, "current_eviction_exceeded_time", || {});
+}
+
+#[test]
+fn clients_that_watch_wait_or_listen_are_counted_with_their_keys() {
+    const FIELDS: [&str; 6] = [
+        "watching_clients",
+        "total_watched_keys",
+        "clients_in_timeout_table",
+        "total_blocking_keys",
+        "total_blocking_keys_on_nokey",
+        "pubsub_clients",
+    ];
+    let (node, _directory) = start(&[]);
+    let [mut client, mut pops, mut reads, mut listens] = [(); 4].map(|()| node.client());
+    run(&mut client, "XGROUP CREATE s g $ MKSTREAM; WATCH a b c d");
+    run(&mut listens, "SUBSCRIBE channel");
+    pops.send(&["BLPOP", "l", "m", "1000"]).expect("sent");
+    reads.send(&["XREADGROUP", "GROUP", "g", "c", "BLOCK", "0", "STREAMS", "s", ">"]).expect("sent");
+    wait_for(&mut client, "clients_in_timeout_table", || {});
+    wait_for(&mut client, "total_blocking_keys_on_nokey", || {});
+    assert_eq!(figures(&mut client, FIELDS), [1.0, 4.0, 1.0, 3.0, 1.0, 1.0]);
+    run(&mut client, "UNWATCH; RPUSH l x");
+    pops.read().expect("the element");
+    run(&mut pops, "PING");
+    assert_eq!(figures(&mut client, FIELDS), [0.0, 0.0, 0.0, 1.0, 1.0, 1.0]);
+}
+
+#[test]
+fn traffic_of_clients_and_of_replicas_is_counted() {
+    let set = ReplicaSet::master_and_spare(SUITE, "traffic", &["--io-threads", "1"]);
+    let (master, replica) = (&set.nodes[0], &set.nodes[1]);
+    set.join(1);
+    let (mut client, mut writer, value) = (master.client(), master.client(), "v".repeat(10_000));
+    let mut write = || run(&mut writer, &format!("SET key {value}"));
+    for name in [
+        "total_reads_processed",
+        "total_writes_processed",
+        "instantaneous_input_kbps",
+        "instantaneous_output_kbps",
+        "instantaneous_output_repl_kbps",
+        "used_cpu_user_main_thread",
+    ] {
+        wait_for(&mut client, name, &mut write);
+    }
+    wait_for(&mut replica.client(), "instantaneous_input_repl_kbps", &mut write);
+    let [received] = figures(&mut replica.client(), ["total_net_repl_input_bytes"]);
+    assert!(figures(&mut client, ["total_net_repl_output_bytes"])[0] >= received);
+    wait_for(&mut replica.client(), "rdb_changes_since_last_save", &mut write);
+}
+
+#[test]
+fn clients_and_scripts_that_a_limit_removes_are_counted() {
+    let (node, _directory) = start(&["--client-query-buffer-limit", "1mb"]);
+    let mut client = node.client();
+    // The node may close the connection before it has read everything.
+    let send_unfinished = |bytes| {
+        let mut sender = node.client();
+        sender.send_raw(&[&b"*1\r\n$9000000\r\n"[..], &vec![b'x'; bytes]].concat()).ok();
+        sender
+    };
+    let _sender = send_unfinished(2 << 20);
+    wait_for(&mut client, "client_query_buffer_limit_disconnections", || {});
+    run(&mut client, "CONFIG SET maxmemory-clients 300kb");
+    let _sender = send_unfinished(900 << 10);
+    wait_for(&mut client, "evicted_clients", || {});
+    run(&mut client, "CONFIG SET maxmemory-clients 0; SETRANGE long 999999 x");
+    assert!(client.call(&["CONFIG", "SET", "client-output-buffer-limit", "normal 100kb 0 0"]).is_ok());
+    assert!(node.client().try_call(&["GET", "long"]).is_err());
+    wait_for(&mut client, "client_output_buffer_limit_disconnections", || {});
+    (0..502).for_each(|number| run(&mut client, &format!("EVAL return({number}) 0")));
+    run(&mut client, "AUTH nobody secret");
+    assert_eq!(figures(&mut client, ["evicted_scripts", "acl_access_denied_auth"]), [2.0, 1.0]);
+}

@@ -1,0 +1,13 @@
+//! Commands on a running node. Most replies are compared with those of redis-server.
+
+mod blocking;
+mod databases;
+mod differential;
+mod info;
+mod key_events;
+mod locks;
+mod own_words;
+mod pubsub;
+mod small_replies;
+mod streams;
+mod tracking;

@@ -1,0 +1,271 @@
+//! PUBLISH and SUBSCRIBE. What clients receive is compared with redis-server. In a cluster, the subscribers
+//! of every node get a message, but never one about a write that is not acknowledged.
+
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use holdfast_harness::client::{Client, Reply};
+use holdfast_harness::cluster::{ClusterUnderTest, Suite};
+use holdfast_harness::process::Node;
+use holdfast_test_support::wait::TIMEOUT;
+
+const SUITE: Suite = crate::suite("pubsub");
+
+/// Everything that the clients of the scene receive, in order.
+fn received_messages(node: &Node) -> Vec<String> {
+    let mut received = Vec::new();
+    let mut subscriber = node.client();
+    let mut other = node.client();
+    let mut call = |name: &str, client: &mut Client, words: &str, replies: usize| {
+        client.send(&words.split(' ').collect::<Vec<_>>()).expect("sent");
+        for _ in 0..replies {
+            received.push(format!("{name} {words}: {}", client.read().expect("an answer")));
+        }
+    };
+    call("subscriber", &mut subscriber, "SUBSCRIBE a b a", 3);
+    call("subscriber", &mut subscriber, "PSUBSCRIBE a* z?", 2);
+    call("other", &mut other, "PUBLISH a 1", 1);
+    call("subscriber", &mut subscriber, "PING", 3);
+    call("subscriber", &mut subscriber, "PING x", 1);
+    call("subscriber", &mut subscriber, "GET k", 1);
+    call("other", &mut other, "PUBLISH nobody 1", 1);
+    call("other", &mut other, "PUBSUB CHANNELS", 0);
+    drop(other.read());
+    for words in [
+        "PUBSUB CHANNELS a*",
+        "PUBSUB NUMSUB a b none",
+        "PUBSUB NUMPAT",
+        "PUBSUB NUMSUB",
+        "PUBSUB",
+        "PUBSUB WHAT",
+        "PUBLISH a",
+    ] {
+        call("other", &mut other, words, 1);
+    }
+    call("subscriber", &mut subscriber, "PUNSUBSCRIBE", 0);
+    // The two patterns may end in any order.
+    let mut ended: Vec<String> = (0..2).map(|_| subscriber.read().expect("an answer").to_string()).collect();
+    ended.iter_mut().for_each(|line| line.truncate(line.find("Integer").unwrap_or(0)));
+    ended.sort_unstable();
+    received.extend(ended);
+    let mut call = |name: &str, client: &mut Client, words: &str, replies: usize| {
+        client.send(&words.split(' ').collect::<Vec<_>>()).expect("sent");
+        for _ in 0..replies {
+            received.push(format!("{name} {words}: {}", client.read().expect("an answer")));
+        }
+    };
+    for (words, replies) in
+        [("MULTI", 1), ("PUBLISH b 2", 1), ("SET k v", 1), ("PUBLISH b 3", 1), ("EXEC", 1)]
+    {
+        call("other", &mut other, words, replies);
+    }
+    call("subscriber", &mut subscriber, "UNSUBSCRIBE a", 3);
+    call("subscriber", &mut subscriber, "UNSUBSCRIBE none", 1);
+    call("subscriber", &mut subscriber, "UNSUBSCRIBE", 1);
+    call("subscriber", &mut subscriber, "UNSUBSCRIBE", 1);
+    call("subscriber", &mut subscriber, "GET k", 1);
+    call("other", &mut other, "PUBLISH b 4", 1);
+    call("subscriber", &mut subscriber, "SUBSCRIBE a", 1);
+    call("subscriber", &mut subscriber, "RESET", 1);
+    call("other", &mut other, "PUBLISH a 5", 1);
+    // With RESP3 a subscriber may send any command.
+    drop(subscriber.call(&["HELLO", "3"]));
+    call("subscriber", &mut subscriber, "SUBSCRIBE c", 1);
+    call("subscriber", &mut subscriber, "GET k", 1);
+    call("subscriber", &mut subscriber, "PING", 1);
+    call("other", &mut other, "PUBLISH c 6", 1);
+    received.push(subscriber.read().expect("a message").to_string());
+    drop(subscriber);
+    received
+}
+
+#[test]
+fn subscribers_get_the_same_messages_as_with_redis() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let ours = Node::started(SUITE.binary, &directory.path().join("ours"), &["--io-threads", "2"]);
+    let mut theirs = Node::of_program(&["redis-server"], &directory.path().join("theirs"), &["--save", ""]);
+    theirs.start();
+    let (ours, theirs) = (received_messages(&ours), received_messages(&theirs));
+    for (ours, theirs) in ours.iter().zip(&theirs) {
+        assert_eq!(ours, theirs, "holdfast, redis-server");
+    }
+    assert_eq!(ours.len(), theirs.len());
+}
+
+#[test]
+fn messages_of_one_client_and_its_scripts_keep_their_order() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node =
+        Node::started(SUITE.binary, directory.path(), &["--io-threads", "2", "--appendfsync", "always"]);
+    let (mut subscriber, mut other) = (node.client(), node.client());
+    subscriber.call(&["SUBSCRIBE", "c"]);
+    let mut expected = Vec::new();
+    for number in 0..500 {
+        // Some messages have to wait until a write is on the disk, others do not.
+        if number % 3 == 0 {
+            other.send(&["SET", "k", "v"]).expect("sent");
+        }
+        let text = number.to_string();
+        match number % 2 {
+            0 => other.send(&["PUBLISH", "c", &text]).expect("sent"),
+            _ => {
+                other.send(&["EVAL", "return redis.call('publish', 'c', ARGV[1])", "0", &text]).expect("sent")
+            }
+        }
+        expected.push(text);
+    }
+    let received: Vec<String> = (0..500)
+        .map(|_| subscriber.read().expect("a message").array().pop().expect("its text").text())
+        .collect();
+    assert_eq!(received, expected);
+}
+
+#[test]
+fn a_subscriber_that_does_not_read_is_disconnected_and_takes_limited_memory() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(SUITE.binary, directory.path(), &[]);
+    let (mut slow, mut subscriber, mut other) = (node.client(), node.client(), node.client());
+    slow.call(&["SUBSCRIBE", "c"]);
+    subscriber.call(&["SUBSCRIBE", "c"]);
+    let message = "x".repeat(1 << 20);
+    let deadline = Instant::now() + TIMEOUT;
+    while other.call(&["PUBLISH", "c", &message]).integer() == 2 {
+        assert_eq!(subscriber.read().expect("a message").array()[2].text().len(), message.len());
+        assert!(Instant::now() < deadline, "the slow client is still connected");
+    }
+    assert!(node.resident_kib() < 300 << 10, "{} KiB", node.resident_kib());
+}
+
+#[test]
+fn messages_reach_all_nodes_but_not_before_earlier_writes_are_acknowledged() {
+    let options = ["--replica-lag-max", "600000", "--client-query-buffer-limit", "16mb"];
+    let cluster = ClusterUnderTest::formed(SUITE, "cluster", &options);
+    let (master, replica) = cluster.shards(0)[1];
+    cluster.wait_caught_up(master, replica);
+    let mut subscribers: Vec<Client> = (0..6).map(|node| cluster.client(node)).collect();
+    subscribers.iter_mut().for_each(|client| drop(client.call(&["SUBSCRIBE", "news"])));
+    let text = |message: Reply| message.array()[2].text();
+    let mut other = cluster.client(master);
+    other.set_patience(TIMEOUT);
+    assert_eq!(other.call(&["PUBLISH", "news", "first"]).integer(), 1);
+    for client in &mut subscribers {
+        assert_eq!(text(client.read().expect("a message")), "first");
+    }
+    let key = cluster.key_served_by(master, "told");
+    cluster.pause(replica);
+    other.send(&["SET", &key, "v"]).expect("sent");
+    other.send(&["PUBLISH", "news", "it is set"]).expect("sent");
+    for client in [master, (replica + 1) % 6] {
+        subscribers[client].set_patience(Duration::from_millis(300));
+        assert!(
+            subscribers[client].read().is_err(),
+            "a message tells of a write that the replica does not have"
+        );
+        subscribers[client].set_patience(TIMEOUT);
+    }
+    // Messages that must not be sent yet may take no more memory than requests that have not run yet.
+    let (mut flood, message) = (cluster.client(master), "x".repeat(1 << 20));
+    flood.send(&["SET", &key, "v"]).expect("sent");
+    let is_disconnected = (0..400).any(|_| flood.send(&["PUBLISH", "quiet", &message]).is_err());
+    let resident_mib = cluster.nodes[master].resident_kib() >> 10;
+    assert!(is_disconnected && resident_mib < 200, "{is_disconnected}, {resident_mib} MiB");
+    cluster.resume(replica);
+    assert!(other.read().expect("an answer").is_ok());
+    assert_eq!(text(subscribers[master].read().expect("a message")), "it is set");
+}
+
+#[test]
+fn shard_channel_messages_reach_all_nodes_of_the_shard() {
+    let cluster = ClusterUnderTest::formed(SUITE, "sharded", &[]);
+    let master = cluster.shards(0)[0].0;
+    let replica = cluster.replica_of(0, master);
+    let other = (0..6).find(|&node| node != master && node != replica).expect("there are six");
+    let channel = cluster.key_served_by(master, "channel");
+    let refused = cluster.ask(other, &["SSUBSCRIBE", &channel]);
+    assert!(refused.is_error_code("MOVED"), "{refused}");
+    let mut subscribers = [master, replica].map(|node| cluster.client(node));
+    for subscriber in &mut subscribers {
+        let joined = subscriber.call(&["SSUBSCRIBE", &channel]).array();
+        assert_eq!((joined[0].text().as_str(), joined[2].integer()), ("ssubscribe", 1));
+    }
+    assert!(cluster.ask(other, &["SPUBLISH", &channel, "x"]).is_error_code("MOVED"));
+    for sender in [master, replica] {
+        assert_eq!(cluster.ask(sender, &["SPUBLISH", &channel, "said"]), Reply::Integer(1));
+        for subscriber in &mut subscribers {
+            let received: Vec<String> =
+                subscriber.read().expect("a message").array().iter().map(Reply::text).collect();
+            assert_eq!(received, ["smessage", &channel, "said"]);
+        }
+    }
+    // A transaction with a channel needs no READONLY on a replica.
+    let mut queues = cluster.client(replica);
+    queues.call(&["MULTI"]);
+    queues.call(&["SPUBLISH", &channel, "queued"]);
+    assert_eq!(queues.call(&["EXEC"]).array(), [Reply::Integer(1)]);
+    for subscriber in &mut subscribers {
+        assert_eq!(subscriber.read().expect("a message").array()[2].text(), "queued");
+    }
+    queues.call(&["MULTI"]);
+    queues.call(&["SSUBSCRIBE", &channel]);
+    assert_eq!(queues.call(&["EXEC"]).array().remove(0).array()[0].text(), "ssubscribe");
+    // PUBLISH to a channel of the same name does not reach them.
+    cluster.ask(master, &["PUBLISH", &channel, "aside"]);
+    cluster.ask(master, &["SPUBLISH", &channel, "last"]);
+    for subscriber in &mut subscribers {
+        assert_eq!(subscriber.read().expect("a message").array()[2].text(), "last");
+    }
+}
+
+#[test]
+fn messages_published_before_reset_arrive_before_its_reply() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(SUITE.binary, directory.path(), &["--io-threads", "2"]);
+    let message = "x".repeat(10_000);
+    for end in [&["RESET"][..], &["UNSUBSCRIBE", "news"]] {
+        let (mut subscriber, mut publisher) = (node.client(), node.client());
+        subscriber.call(&["SUBSCRIBE", "news"]);
+        for _ in 0..500 {
+            publisher.call(&["PUBLISH", "news", &message]);
+        }
+        subscriber.send(end).expect("sent");
+        subscriber.send(&["ECHO", "after"]).expect("sent");
+        let mut messages = 0;
+        loop {
+            match subscriber.read().expect("an answer") {
+                Reply::Array(words) if words[0].text() == "message" => messages += 1,
+                Reply::Array(_) | Reply::Simple(_) => break,
+                other => panic!("{other}"),
+            }
+        }
+        assert_eq!((messages, subscriber.read().expect("an answer").text().as_str()), (500, "after"));
+    }
+    // A client also gets what it has published itself, even if it sends everything at once.
+    for end in [&["RESET"][..], &["UNSUBSCRIBE", "news"]] {
+        let mut client = node.client();
+        let mut packet = Vec::new();
+        for words in [&["HELLO", "3"][..], &["SUBSCRIBE", "news"], &["PUBLISH", "news", "own"], end] {
+            write!(packet, "*{}\r\n", words.len()).expect("written");
+            words.iter().for_each(|word| write!(packet, "${}\r\n{word}\r\n", word.len()).expect("written"));
+        }
+        client.send_raw(&packet).expect("sent");
+        // HELLO's reply, the subscription, the number of receivers, the message, and the end.
+        let answers: Vec<String> = (0..5).map(|_| client.read().expect("an answer").flat()).collect();
+        assert!(answers[2..4].contains(&"message news own".to_owned()), "{answers:?}");
+    }
+    // No message may appear inside the reply of a transaction.
+    let (mut subscriber, mut publisher) = (node.client(), node.client());
+    subscriber.call(&["HELLO", "3"]);
+    subscriber.call(&["SUBSCRIBE", "news"]);
+    for words in [&["MULTI"][..], &["ECHO", "a"], &["UNSUBSCRIBE", "news"], &["ECHO", "b"]] {
+        subscriber.call(words);
+    }
+    subscriber.send(&["EXEC"]).expect("sent");
+    publisher.call(&["PUBLISH", "news", "late"]);
+    let replies = loop {
+        let reply = subscriber.read().expect("an answer").array();
+        if reply[0].text() == "a" {
+            break reply;
+        }
+    };
+    assert_eq!((replies.len(), replies[2].text().as_str()), (3, "b"));
+}

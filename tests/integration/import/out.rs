@@ -1,0 +1,219 @@
+//! Real servers follow holdfast with REPLICAOF, and load what `redis-cli --rdb` has fetched.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+
+use holdfast_harness::cluster::{redis_cli, slot_of, text_of};
+use holdfast_harness::peers::Family;
+use holdfast_harness::process::Node;
+use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_test_support::long_run::is_long_run;
+use holdfast_test_support::wait::wait_for;
+
+use super::contents::{Details, assert_same};
+use super::support::{
+    SUITE, TIMEOUT, Writer, all_peers, call, details, import, lone_node, masters, play, server,
+    target_cluster, wait_for_answer,
+};
+
+fn follow(follower: &Node, node: &Node) {
+    call(follower, &format!("REPLICAOF 127.0.0.1 {}", node.port));
+    wait_for_answer(follower, "INFO replication", "master_link_status:up");
+}
+
+fn files_sent(node: &Node) -> usize {
+    node.log().matches("all data are sent as a file").count()
+}
+
+#[test]
+fn each_server_follows_random_commands_with_one_file() {
+    for peer in all_peers() {
+        let (node, follower) = (lone_node("followed"), server(&peer, "followed", &[]));
+        let details = Details { counters: true, ..details(&peer) };
+        (100..108).for_each(|seed| play(&node, &peer, seed, &["flush"]));
+        follow(&follower, &node);
+        for seed in 0..if is_long_run() { 80 } else { 20 } {
+            play(&node, &peer, seed, &["flush", "swapdb"]);
+            assert_same(&format!("{peer}, seed {seed}"), &[&node], &[&follower], details);
+            if seed % 8 == 7 {
+                call(&follower, "CLIENT KILL TYPE master");
+            }
+        }
+        assert!(!follower.log().contains("CRITICAL"), "{}", follower.log());
+        assert_eq!(files_sent(&node), 1, "{}", node.log());
+        wait_for_answer(
+            &node,
+            "INFO replication",
+            &format!("follower0:ip=127.0.0.1,port={},state=online", follower.port),
+        );
+        assert_eq!(call(&node, "WAIT 1 1"), "0");
+        // A field that expires must not cost a server that does not know of that the rest of the transaction.
+        let script = "redis.call('FLUSHALL') redis.call('HSET', 'h', 'f', 1)";
+        node.client().call(&["EVAL", script, "0"]);
+        assert_same("a flush", &[&node], &[&follower], details);
+        node.client().call(&[
+            "EVAL",
+            "redis.call('HEXPIRE', 'h', 900, 'FIELDS', 1, 'f') redis.call('SET', 'k', 1)",
+            "0",
+        ]);
+        assert_same("a field that expires", &[&node], &[&follower], details);
+    }
+}
+
+#[test]
+fn followers_of_a_shard_go_on_after_failovers_without_a_new_file() {
+    let (mut cluster, peers) = (target_cluster("failovers"), all_peers());
+    let writer = Writer::start(&cluster.ports(), true);
+    let shards = cluster.shards(0);
+    let followers: Vec<Node> = (0..3)
+        .filter_map(|shard| Some(server(peers.iter().cycle().nth(shard)?, &format!("shard{shard}"), &[])))
+        .collect();
+    followers
+        .iter()
+        .zip(&shards)
+        .for_each(|(follower, (master, _))| follow(follower, &cluster.nodes[*master]));
+    for (index, (follower, &(master, replica))) in followers.iter().zip(&shards).enumerate() {
+        writer.wait_for_more();
+        cluster.wait_caught_up(master, replica);
+        cluster.kill9(master);
+        cluster.wait_until_promoted(replica);
+        // The first keeps its address, at which a replica is now. The others are sent to the new master.
+        if index > 0 {
+            follow(follower, &cluster.nodes[replica]);
+        }
+        cluster.restart(master);
+        cluster.wait_until_whole();
+    }
+    writer.wait_for_more();
+    writer.stop();
+    let Some(peer) = peers.first() else { return };
+    let followers: Vec<&Node> = followers.iter().collect();
+    assert_eq!(assert_same("all shards", &masters(&cluster), &followers, details(peer)), 27);
+    assert_eq!(cluster.nodes.iter().map(files_sent).sum::<usize>(), 3, "{}", cluster.logs());
+
+    // A key that has moved is at the other shard's follower, and only there.
+    let holders = || followers.iter().map(|follower| call(follower, "EXISTS list{0}")).collect::<Vec<_>>();
+    let from = holders().iter().position(|count| count == "1").unwrap();
+    let (to, slot) = ((from + 1) % 3, slot_of("{0}").to_string());
+    let order = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &slot, &slot, "NODE", &cluster.id(shards[to].1)];
+    assert!(cluster.ask(shards[from].1, &order).is_ok());
+    wait_for("one holder", TIMEOUT, || {
+        Some(holders())
+            .filter(|counts| counts[from] != "0" || counts[to] != "1")
+            .map(|counts| counts.join(" "))
+    });
+}
+
+#[test]
+fn a_follower_that_has_more_than_the_new_master_gets_a_new_file() {
+    let Some(peer) = all_peers().pop() else { return };
+    let (mut set, follower) =
+        (ReplicaSet::master_and_spare(SUITE, "behind", &[]), server(&peer, "ahead", &[]));
+    call(&set.nodes[0], "SET k 0");
+    set.join(1);
+    follow(&follower, &set.nodes[0]);
+    call(&set.nodes[0], "SET k 1");
+    set.wait_caught_up(0, 1);
+    // The replica goes its own way.
+    set.stop(1);
+    set.nodes[1].add_options(&["--replica-set", "", "--service-port", "0", "--sentinel-port", "0"]);
+    set.restart(1);
+    let (old, new) = (&set.nodes[0], &set.nodes[1]);
+    assert_eq!(call(new, "REPLICAOF NO ONE"), "OK");
+    // The same number of bytes in both streams.
+    assert_eq!([call(old, "SET a 1"), call(new, "SET b 1"), call(new, "SET c 1")], ["OK"; 3]);
+    wait_for_answer(&follower, "GET a", "1");
+    follow(&follower, new);
+    assert_eq!(assert_same("the new master's keys", &[new], &[&follower], details(&peer)), 3);
+}
+
+#[test]
+fn a_file_is_of_one_moment_and_is_read_by_the_servers_and_by_holdfast() {
+    for peer in all_peers() {
+        let (node, mut reader) = (lone_node("rdb"), server(&peer, "rdb", &[]));
+        (0..8).for_each(|seed| play(&node, &peer, seed, &["flush"]));
+        let fill = "for i = 1, 20000 do redis.call('RPUSH', 'left', i) redis.call('SET', 'filler' .. i % 500, i) end";
+        node.client().call(&["EVAL", fill, "0"]);
+        call(
+            &node,
+            &format!(
+                "CONFIG SET rdb-format {}",
+                if peer.family == Family::Valkey { "valkey" } else { "redis" }
+            ),
+        );
+        let path = reader.directory().join("dump.rdb").display().to_string();
+        let mut fetch_and_load = || {
+            reader.kill();
+            let output = redis_cli(&["-p", &node.port.to_string(), "--rdb", &path]);
+            assert!(output.status.success(), "{}", text_of(&output));
+            reader.start();
+            ["LLEN left", "LLEN right"].map(|command| call(&reader, command).parse::<u64>().unwrap())
+        };
+        let is_done = AtomicBool::new(false);
+        let lengths = std::thread::scope(|scope| {
+            let (mut client, is_done) = (node.client(), &is_done);
+            scope.spawn(move || {
+                (0..19_000)
+                    .take_while(|_| !is_done.load(SeqCst))
+                    .for_each(|_| drop(client.call(&["RPOPLPUSH", "left", "right"])))
+            });
+            let lengths = [fetch_and_load(), fetch_and_load(), fetch_and_load()];
+            is_done.store(true, SeqCst);
+            lengths
+        });
+        assert!(lengths.iter().all(|[left, right]| left + right == 20_000), "{lengths:?}");
+        fetch_and_load();
+        let again = lone_node("rdb-again");
+        assert!(import(&again, &["--from", &path]).status.success());
+        for other in [&reader, &again] {
+            assert_same(&peer.to_string(), &[&node], &[other], Details { counters: true, ..details(&peer) });
+        }
+    }
+}
+
+#[test]
+fn a_follower_gets_a_new_file_from_a_node_that_was_restored_and_nothing_without_the_right() {
+    let Some(peer) = all_peers().pop() else { return };
+    let (mut node, follower) =
+        (lone_node("restored"), server(&peer, "restored", &["--masteruser", "u", "--masterauth", "p"]));
+    call(&node, "ACL SETUSER u on >p +psync +replconf +ping");
+    follow(&follower, &node);
+    call(&node, "SET k 0");
+    wait_for_answer(&follower, "GET k", "0");
+    node.terminate();
+    let shell = |node: &Node, script: &str| {
+        let status = std::process::Command::new("sh").args(["-ec", script]).arg(node.directory()).status();
+        assert!(status.unwrap().success());
+    };
+    shell(&node, "rm -rf $0.backup; cp -a $0 $0.backup");
+    node.start();
+    call(&node, "SET a 1");
+    wait_for_answer(&follower, "GET a", "1");
+    node.terminate();
+    follower.signal(libc::SIGSTOP);
+    shell(&node, "rm -r $0; mv $0.backup $0");
+    node.start();
+    // Its stream has a PING for each note, which the node has not written this time.
+    for command in ["ACL SETUSER other", "SET b 1", "SET c 1"] {
+        call(&node, command);
+    }
+    follower.signal(libc::SIGCONT);
+    assert_eq!(assert_same("the backup's keys", &[&node], &[&follower], details(&peer)), 3);
+    call(&node, "ACL SETUSER u -psync");
+    wait_for_answer(&follower, "INFO replication", "master_link_status:down");
+}
+
+#[test]
+fn a_field_that_is_saved_from_expiry_stays_at_a_follower_that_is_late() {
+    for peer in all_peers() {
+        let (node, follower) = (lone_node("saved"), server(&peer, "saved", &[]));
+        follow(&follower, &node);
+        follower.signal(libc::SIGSTOP);
+        let script = "redis.call('HSET', 'h', 'a', 1, 'b', 1) redis.call('HPEXPIRE', 'h', 50, 'FIELDS', 2, 'a', 'b') \
+            redis.call('HPERSIST', 'h', 'FIELDS', 1, 'a')";
+        node.client().call(&["EVAL", script, "0"]);
+        wait_for_answer(&node, "HLEN h", "1");
+        follower.signal(libc::SIGCONT);
+        assert_eq!(assert_same(&peer.to_string(), &[&node], &[&follower], details(&peer)), 1);
+    }
+}

@@ -1,0 +1,25 @@
+//! Tests against real processes on 127.0.0.1. All are in one program, so that they are compiled once and run
+//! side by side. `cargo test --workspace --test integration cluster::failover::` runs one module.
+
+mod archive;
+mod cluster;
+mod commands;
+mod import;
+mod metrics;
+mod node;
+mod operations;
+mod partitioned;
+mod replica_set;
+mod scripts;
+mod security;
+mod slot_migration;
+
+use holdfast_harness::cluster::Suite;
+
+/// The `holdfast` program that the tests start.
+const BINARY: &str = env!("CARGO_BIN_EXE_holdfast-under-test");
+
+/// A suite whose clusters run in the folder `target/tmp/NAME`.
+const fn suite(name: &'static str) -> Suite {
+    Suite { binary: BINARY, target: env!("CARGO_TARGET_TMPDIR"), name }
+}

@@ -1,0 +1,66 @@
+//! Nodes and clusters that have a `metrics-port`.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
+use holdfast_harness::ports::free_port;
+use holdfast_harness::process::Node;
+
+pub const SUITE: Suite = crate::suite("watching");
+
+/// An empty folder.
+pub fn folder(name: &str) -> PathBuf {
+    let folder = Path::new(SUITE.target).join(SUITE.name).join(name);
+    if folder.exists() {
+        std::fs::remove_dir_all(&folder).expect("what an earlier run left can be removed");
+    }
+    std::fs::create_dir_all(&folder).expect("the folder can be made");
+    folder
+}
+
+/// A running node without a cluster, and its `metrics-port`.
+pub fn lone_node(name: &str, options: &[&str]) -> (Node, u16) {
+    lone_node_in(&folder(name), options)
+}
+
+/// As [`lone_node`], with its data in this folder.
+pub fn lone_node_in(folder: &Path, options: &[&str]) -> (Node, u16) {
+    let (mut node, port) = (Node::new(SUITE.binary, folder, options), free_port());
+    node.add_options(&["--metrics-port", &port.to_string()]);
+    node.start();
+    // The clients' port opens a moment earlier.
+    holdfast_test_support::wait::wait_for("the node", holdfast_test_support::wait::TIMEOUT, || {
+        (holdfast_harness::web::get(port, "/readyz").0 != 200).then(String::new)
+    });
+    (node, port)
+}
+
+/// Six nodes on the machines a, b, c, a, b, c. The nodes 0, 1 and 2 are the masters of 4, 5 and 3.
+pub struct Watched {
+    pub cluster: ClusterUnderTest,
+    /// The `metrics-port` of each node.
+    pub ports: Vec<u16>,
+}
+
+impl Watched {
+    pub fn formed(name: &str, options: &[&str]) -> Self {
+        // With this timeout a busy machine causes no failover that the test did not ask for.
+        let usual = ["--cluster-secret", "a secret of this test", "--cluster-node-timeout", "6000"];
+        let small = ["--wal-segment-size", "1mb", "--io-threads", "1", "--maxmemory", "200mb"];
+        let mut cluster =
+            ClusterUnderTest::stopped_nodes(SUITE, name, 6, &[&usual, &small[..], options].concat());
+        let ports: Vec<u16> = cluster.nodes.iter().map(|_| free_port()).collect();
+        for ((node, port), zone) in cluster.nodes.iter_mut().zip(&ports).zip(["a", "b", "c"].iter().cycle()) {
+            node.add_options(&["--metrics-port", &port.to_string(), "--cluster-zone", zone]);
+        }
+        cluster.restart_all();
+        let created =
+            Command::new(SUITE.binary).args(["cluster", "create"]).args(cluster.addresses()).output();
+        let created = created.expect("the tool starts");
+        assert!(created.status.success(), "{}\n{}", text_of(&created), cluster.logs());
+        cluster.wait_until_whole();
+        cluster.wait_replicas_caught_up();
+        Self { cluster, ports }
+    }
+}

@@ -1,0 +1,145 @@
+//! A node is killed at random moments while clients write. Every acknowledged write must be there, and the
+//! data must be those of a model, with at most the one command more that was in flight.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use holdfast_harness::client::{Client, Reply};
+use holdfast_harness::model::{Model, Words, random_command};
+use holdfast_harness::process::Node;
+
+use crate::BINARY;
+
+const WRITERS: usize = 3;
+
+/// One writer: a model of its acknowledged writes, and the command that had no answer when the node was
+/// killed.
+#[derive(Default)]
+struct Writer {
+    model: Model,
+    open: Option<Words>,
+}
+
+impl Writer {
+    fn write_until(&mut self, port: u16, prefix: &str, seed: u64, stop: &AtomicBool) -> usize {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let Ok(mut client) = Client::connect(port) else { return 0 };
+        let mut acknowledged = 0;
+        while !stop.load(Ordering::Relaxed) {
+            let words = random_command(&mut rng, prefix);
+            match client.try_call(&words) {
+                Ok(reply) => {
+                    assert!(!matches!(reply, Reply::Error(_)), "{words:?}: {reply}");
+                    self.model.apply(&words);
+                    acknowledged += 1;
+                }
+                Err(_) => {
+                    self.open = Some(words);
+                    break;
+                }
+            }
+        }
+        acknowledged
+    }
+
+    /// Checks that the node holds what the model holds, with or without the open command. Afterwards the
+    /// model holds the same.
+    fn check(&mut self, client: &mut Client, prefix: &str, round: usize) {
+        let found = Model::read(client, prefix);
+        if let Some(words) = self.open.take()
+            && found != self.model
+        {
+            self.model.apply(&words);
+        }
+        let difference = found.difference(&self.model);
+        assert!(difference.is_empty(), "round {round}, after kill -9: {difference:#?}");
+    }
+}
+
+fn kill_rounds(options: &[&str], rounds: usize) {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut node = Node::new(BINARY, directory.path(), options);
+    let mut rng = fastrand::Rng::with_seed(7);
+    let mut writers: Vec<Writer> = (0..WRITERS).map(|_| Writer::default()).collect();
+    let mut acknowledged = 0;
+    for round in 0..rounds {
+        node.start();
+        let mut client = node.client();
+        for (index, writer) in writers.iter_mut().enumerate() {
+            writer.check(&mut client, &format!("w{index}:"), round);
+        }
+        let stop = AtomicBool::new(false);
+        let (port, seed) = (node.port, rng.u64(..));
+        acknowledged += std::thread::scope(|scope| {
+            let running: Vec<_> = writers
+                .iter_mut()
+                .enumerate()
+                .map(|(index, writer)| {
+                    let stop = &stop;
+                    let seed = seed.wrapping_add(index as u64);
+                    scope.spawn(move || writer.write_until(port, &format!("w{index}:"), seed, stop))
+                })
+                .collect();
+            std::thread::sleep(Duration::from_millis(rng.u64(5..200)));
+            node.kill();
+            stop.store(true, Ordering::Relaxed);
+            running.into_iter().map(|writer| writer.join().expect("a writer")).sum::<usize>()
+        });
+    }
+    node.start();
+    let mut client = node.client();
+    for (index, writer) in writers.iter_mut().enumerate() {
+        writer.check(&mut client, &format!("w{index}:"), rounds);
+    }
+    assert!(acknowledged > rounds * 10, "only {acknowledged} writes were acknowledged in {rounds} rounds");
+    println!("{acknowledged} acknowledged writes survived {rounds} kills");
+}
+
+#[test]
+fn a_damaged_byte_near_the_logs_end_deletes_no_sound_record() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut node = Node::started(BINARY, directory.path(), &["--appendfsync", "no"]);
+    let mut client = node.client();
+    // Nothing is synced, so that all of the log is above the durable mark.
+    (0..101).for_each(|number| assert!(client.call(&["SET", &format!("key:{number}"), "value"]).is_ok()));
+    node.kill();
+    let segment = directory.path().join("wal/00000000000000000000.wal");
+    let mut bytes = std::fs::read(&segment).expect("the log's only segment");
+    let at = bytes.windows(6).position(|bytes| bytes == b"key:37").expect("the log has the key");
+    bytes[at] ^= 1;
+    std::fs::write(&segment, &bytes).expect("it can be written");
+
+    let tool = |arguments: &[&str]| {
+        let output = std::process::Command::new(BINARY).args(arguments).arg(directory.path()).output();
+        let output = output.expect("the tool starts");
+        (
+            output.status.success(),
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+        )
+    };
+    let (is_sound, text) = tool(&["wal", "verify"]);
+    assert!(!is_sound && text.contains("damage at offset"), "{text}");
+    node.spawn();
+    assert!(!node.wait().success(), "the node starts without 63 sound records");
+    assert!(node.log().contains("holdfast salvage"), "{}", node.log());
+    assert!(std::fs::read(&segment).expect("it is there") == bytes, "nothing was changed");
+    let (is_done, text) = tool(&["salvage", "--accept-loss"]);
+    assert!(is_done, "{text}");
+    node.start();
+    assert_eq!(node.client().call(&["DBSIZE"]).integer(), 100);
+}
+
+#[test]
+fn every_acknowledged_write_survives_50_kills_with_appendfsync_always() {
+    kill_rounds(&["--appendfsync", "always"], 50);
+}
+
+#[test]
+fn every_acknowledged_write_survives_kills_with_appendfsync_everysec_and_checkpoints() {
+    // Small segments and a small checkpoint size: the kills also hit the sealing and the removal of segments,
+    // and the writing of images.
+    kill_rounds(
+        &["--appendfsync", "everysec", "--wal-segment-size", "1mb", "--checkpoint-log-size", "2mb"],
+        15,
+    );
+}

@@ -1,0 +1,8 @@
+//! The commands and procedures in the documents, carried out as an operator would.
+
+mod examples;
+mod local_cluster;
+mod procedures;
+mod release;
+mod remedies;
+mod systemd;

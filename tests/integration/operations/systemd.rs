@@ -1,0 +1,133 @@
+//! A node under a supervisor: what it reports to systemd through NOTIFY_SOCKET, and how well the systemd unit
+//! confines it. The suite three_machines has real machines under systemd.
+
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use holdfast_harness::process::Node;
+use holdfast_test_support::skip::skip_test;
+
+use crate::BINARY;
+
+const WATCHDOG: Duration = Duration::from_secs(1);
+/// How long to wait for something that can take a while on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a worker hangs, in seconds: several times what the test needs to notice it.
+const HANG: &str = "12";
+
+/// Receives what a supervised node reports.
+struct Supervisor {
+    socket: UnixDatagram,
+    directory: tempfile::TempDir,
+}
+
+impl Supervisor {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let socket = UnixDatagram::bind(directory.path().join("notify")).expect("a socket can be bound");
+        Self { socket, directory }
+    }
+
+    fn start(&self, options: &[&str]) -> Node {
+        let mut node = Node::new(BINARY, &self.directory.path().join("data"), options);
+        node.set_environment("NOTIFY_SOCKET", &self.directory.path().join("notify").to_string_lossy());
+        node.set_environment("WATCHDOG_USEC", &WATCHDOG.as_micros().to_string());
+        node.start();
+        node
+    }
+
+    /// Whether the node reports this within this time.
+    fn is_notified(&self, what: &str, patience: Duration) -> bool {
+        let deadline = Instant::now() + patience;
+        let mut buffer = [0; 4096];
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return false;
+            }
+            self.socket.set_read_timeout(Some(left)).expect("a timeout can be set");
+            if let Ok(length) = self.socket.recv(&mut buffer)
+                && String::from_utf8_lossy(&buffer[..length]).lines().any(|line| line == what)
+            {
+                return true;
+            }
+        }
+    }
+
+    /// Discards what the node has reported so far.
+    fn discard_notifications(&self) {
+        while self.is_notified("never sent", Duration::from_millis(1)) {}
+    }
+}
+
+#[test]
+fn the_watchdog_is_not_notified_while_a_worker_hangs() {
+    let supervisor = Supervisor::new();
+    let node = supervisor.start(&["--io-threads", "2", "--enable-debug-command", "yes"]);
+    assert!(supervisor.is_notified("READY=1", TIMEOUT), "{}", node.log());
+    assert!(supervisor.is_notified("WATCHDOG=1", TIMEOUT), "{}", node.log());
+    let mut client = node.client();
+    client.send(&["DEBUG", "SLEEP", HANG]).expect("sent");
+    // The node notices the hang after half of the watchdog's time.
+    let is_silent = |_| {
+        std::thread::sleep(WATCHDOG);
+        supervisor.discard_notifications();
+        !supervisor.is_notified("WATCHDOG=1", WATCHDOG * 2)
+    };
+    // When the whole machine has stood still for a moment, the node begins to count anew.
+    assert!((0..3).any(is_silent), "alive although a worker hangs\n{}", node.log());
+    assert!(node.log().contains("who=\"worker-"), "the log must name the worker\n{}", node.log());
+    assert!(client.read().expect("it wakes up").is_ok());
+    assert!(supervisor.is_notified("WATCHDOG=1", TIMEOUT), "the worker is back\n{}", node.log());
+}
+
+#[test]
+fn the_watchdog_is_notified_while_a_worker_runs_a_long_command() {
+    let supervisor = Supervisor::new();
+    let node = supervisor.start(&["--io-threads", "2", "--busy-reply-threshold", "6000"]);
+    assert!(supervisor.is_notified("READY=1", TIMEOUT), "{}", node.log());
+    let mut client = node.client();
+    client.send(&["EVAL", "while true do end", "0"]).expect("sent");
+    // Without progress a thread is late after half of the watchdog's time.
+    std::thread::sleep(WATCHDOG * 2);
+    supervisor.discard_notifications();
+    assert!(supervisor.is_notified("WATCHDOG=1", WATCHDOG * 2), "{}", node.log());
+    let log = node.log();
+    assert!(log.contains("busy with one command for long") && !log.contains("hangs"), "{log}");
+    assert!(client.read().is_ok(), "the script ends\n{}", node.log());
+}
+
+#[test]
+fn a_lone_cluster_node_notifies_systemd_when_it_is_ready_and_when_it_stops() {
+    let supervisor = Supervisor::new();
+    let mut node = supervisor.start(&["--cluster-enabled", "yes"]);
+    assert!(supervisor.is_notified("READY=1", TIMEOUT), "{}", node.log());
+    assert!(supervisor.is_notified("WATCHDOG=1", TIMEOUT), "the bus answers\n{}", node.log());
+    assert!(node.terminate().success());
+    assert!(supervisor.is_notified("STOPPING=1", TIMEOUT), "{}", node.log());
+}
+
+#[test]
+fn systemd_analyze_rates_the_units_exposure_as_ok() {
+    let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("../configs/systemd/holdfast@.service");
+    // An instance of the template needs a file of its own name.
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let instance = directory.path().join("holdfast@7000.service");
+    std::fs::copy(unit, &instance).expect("the unit can be copied");
+    let output = Command::new("systemd-analyze")
+        .args(["security", "--no-pager", "--offline=true", "--threshold=30"])
+        .arg(&instance)
+        .output();
+    let Ok(output) = output else {
+        return skip_test("systemd-analyze is not installed (package systemd)");
+    };
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let error = String::from_utf8_lossy(&output.stderr).into_owned();
+    if error.contains("Unknown") || error.contains("unrecognized option") {
+        return skip_test(format!("this systemd-analyze is too old to look at a file: {error}"));
+    }
+    println!("{}", text.lines().last().unwrap_or_default());
+    assert!(output.status.success(), "the exposure is above 3.0\n{text}\n{error}");
+}

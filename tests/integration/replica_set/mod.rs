@@ -1,0 +1,15 @@
+//! Replica sets of real processes: three members that look like one Redis.
+
+use holdfast_harness::cluster::Suite;
+
+mod members;
+mod past;
+mod growing;
+mod one_redis;
+mod handovers;
+mod failures;
+mod failover_command;
+mod sentinel;
+mod sentinel_strangers;
+
+const SUITE: Suite = crate::suite("replica_set");

@@ -1,0 +1,85 @@
+//! The archive of a replica set: restore, undo and backups, with all that a replica set can hold.
+
+use holdfast_harness::client::{Client, Reply};
+use holdfast_harness::process::Node;
+use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_test_support::wait::TIMEOUT;
+
+use super::SUITE;
+use super::members::tool;
+
+/// Runs commands, none of which may fail. Returns the last reply.
+fn run(client: &mut Client, lines: &[&str]) -> String {
+    let call = |line: &&str| {
+        let reply = client.call(&Vec::from_iter(line.split(' ')));
+        assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply}");
+        reply.flat()
+    };
+    lines.iter().map(call).collect::<Vec<_>>().pop().expect("there is a command")
+}
+
+/// What a node has of the keys, the partitioned set and the function.
+fn contents(client: &mut Client) -> [String; 4] {
+    [
+        &["SELECT 3", "MGET a b"][..],
+        &["SELECT 15", "LRANGE jobs 0 -1"],
+        &["SELECT 0", "ZRANK board m299"],
+        &["FCALL one 0"],
+    ]
+    .map(|lines| run(client, lines))
+}
+
+#[test]
+fn a_past_moment_comes_back_after_a_failover_whichever_member_is_named() {
+    let root = tempfile::tempdir_in(SUITE.target).unwrap();
+    let root = root.path().display();
+    let options = ["--archive", &format!("file://{root}/archive"), "--archive-delay", "1"];
+    let mut set = ReplicaSet::formed_with_witness(SUITE, "past", &options);
+    let [first, _, witness]: [String; 3] = set.addresses().try_into().unwrap();
+    let mut client = set.client(0);
+    let library = "#!lua name=shop\nredis.register_function('one', function() return 1 end)";
+    assert_eq!(client.call(&["FUNCTION", "LOAD", library]).text(), "shop");
+    let members: String = (0..300).map(|number| format!(" {number} m{number}")).collect();
+    run(
+        &mut client,
+        &["HF.ZPARTITION board", &format!("ZADD board{members}"), "ACL SETUSER app on >pw ~* +@all"],
+    );
+    run(&mut client, &["SELECT 3", "MULTI", "MSET a 1 b 1", "SELECT 15", "RPUSH jobs x y", "EXEC"]);
+    let token = run(&mut client, &["HF.LOCK lock first PX 600000"]);
+    run(&mut client, &[&format!("HF.FENCED lock {token} RPUSH jobs z")]);
+    let then = contents(&mut client);
+    assert_eq!(then, ["1 1", "x y z", "299", "1"]);
+    run(&mut set.client(2), &["AUTH app pw"]);
+    tool(&format!("mark then --node {witness}")).unwrap();
+    tool(&format!("backup file://{root}/backup --node {}", set.service_address(1))).unwrap();
+
+    set.kill9(0);
+    set.wait_until_promoted(1);
+    set.restart(0);
+    set.wait_caught_up(1, 0);
+    let mut client = set.service_client(2);
+    assert_eq!(contents(&mut client), then);
+    run(&mut client, &["SELECT 15", &format!("HF.FENCED lock {token} SET fenced 1")]);
+    run(&mut client, &["SELECT 3", "MSET a 2 b 2", "FLUSHALL"]);
+    let diff = tool(&format!("wal diff --limit 0 --node {witness}")).unwrap();
+    let below = diff.lines().skip_while(|line| !line.contains("FLUSHALL")).nth(1);
+    tool(below.and_then(|line| line.split_once("to undo it: holdfast ")).expect(&diff).1).unwrap();
+    assert_eq!(contents(&mut client), ["2 2", "x y z", "299", "1"]);
+
+    run(&mut client, &["FUNCTION FLUSH", "DEL board", "ACL DELUSER app"]);
+    tool(&format!("restore --until then --replace --into {first}")).unwrap();
+    assert_eq!(contents(&mut client), then);
+    tool(&format!("restore --until then --users --into {first}")).unwrap();
+    run(&mut set.client(1), &["AUTH app pw"]);
+    run(&mut client, &["SELECT 3", "DEL a"]);
+    tool(&format!("restore --until then --into {}", set.service_address(2))).unwrap();
+    assert_eq!(contents(&mut client), then);
+    assert!(tool(&format!("wal history a --node {first}")).unwrap().contains("in database 3"));
+
+    tool(&format!("restore --archive file://{root}/backup --dir {root}/old")).unwrap();
+    let old = Node::started(SUITE.binary, format!("{root}/old").as_ref(), &[]);
+    assert_eq!(contents(&mut old.client()), then);
+    set.wait_until("status to find nothing", TIMEOUT, || {
+        tool(&format!("status --port {}", set.nodes[2].port)).err()
+    });
+}

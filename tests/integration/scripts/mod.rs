@@ -1,0 +1,6 @@
+//! Lua scripts and functions.
+
+mod answers;
+mod eval;
+mod functions;
+mod safety;

@@ -1,0 +1,63 @@
+//! The node's log says who has changed it, what came of that, and who was refused.
+
+use holdfast_harness::client::Client;
+use holdfast_harness::process::Node;
+
+use crate::BINARY;
+
+/// What the node logs while it answers this command.
+fn logged(node: &Node, client: &mut Client, command: &str) -> String {
+    let before = node.log().len();
+    client.call(&command.split(' ').collect::<Vec<_>>());
+    node.log().split_off(before)
+}
+
+#[test]
+fn granted_rights_and_outcomes_are_logged_and_passwords_are_not() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(BINARY, directory.path(), &["--loglevel", "nothing"]);
+    let mut admin = node.client();
+    let padding = "on ".repeat(100);
+    let (has_run, has_failed) = ("has run", "was refused, or has failed");
+    for (command, outcome, shown) in [
+        ("ACL SETUSER app on >hunter2 ~app:* (+get ~b)", has_run, "app on (redacted) ~app:* (+get ~b)"),
+        (&format!("ACL SETUSER mallory {padding}+@all"), has_run, "on +@all"),
+        ("ACL SETUSER app hunter2 +@all", has_failed, "app (redacted) +@all"),
+        ("ACL DELUSER default", has_failed, "cannot be removed"),
+        ("CONFIG SET maxmemory nonsense", has_failed, "must be a memory value"),
+        ("CONFIG SET archive s3://id:hunter2@bucket", has_failed, "archive (redacted)"),
+        ("CONFIG SET maxmemory requirepass hunter2 x", has_failed, "requirepass (redacted)"),
+        (
+            &format!("CONFIG SET locale-collate {} protected-mode no", "x".repeat(200_000)),
+            has_run,
+            "protected-mode no",
+        ),
+        (&format!("CONFIG SET{}", " hz 1".repeat(100_000)), has_failed, "duplicate"),
+        ("SWAPDB 0 1", has_run, "SWAPDB"),
+        ("FLUSHALL", has_run, "user=default"),
+        ("ACL LOG RESET", has_run, "ACL LOG RESET"),
+        ("MONITOR", has_run, "MONITOR"),
+    ] {
+        let lines = logged(&node, &mut admin, command);
+        let last = lines.lines().rfind(|line| line.contains("an administrative command")).unwrap_or_default();
+        assert!(last.contains(outcome) && last.contains(shown) && last.len() < 2000, "{command}: {lines}");
+    }
+    assert!(!node.log().contains("hunter2"), "{}", node.log());
+}
+
+#[test]
+fn refusals_are_logged_and_cannot_fill_the_log() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let options = ["--requirepass", "right", "--user", "app on >pw +get ~app:*"];
+    let node = Node::started(BINARY, directory.path(), &options);
+    let mut client = node.client();
+    assert!(logged(&node, &mut client, "AUTH app wrong").contains(r#"user="app" why="wrong password""#));
+    assert!(logged(&node, &mut client, "AUTH hunter2 app").contains("no such user"));
+    for guess in 0..500 {
+        assert!(client.call(&["AUTH", &guess.to_string()]).is_error_code("WRONGPASS"));
+    }
+    assert!(node.log().matches("a login was refused").count() <= 20 && !node.log().contains("hunter2"));
+    assert!(client.call(&["AUTH", "app", "pw"]).is_ok());
+    let lines = logged(&node, &mut client, "FLUSHALL");
+    assert!(lines.contains("a command was refused") && lines.contains("flushall"), "{lines}");
+}

@@ -1,0 +1,164 @@
+//! What a restricted user, another user of the machine, and a stranger on the network do not get.
+
+use std::net::TcpListener;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use holdfast_harness::client::Client;
+use holdfast_harness::cluster::text_of;
+use holdfast_harness::ports::free_port;
+use holdfast_harness::process::Node;
+use holdfast_harness::web;
+use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
+
+use crate::BINARY;
+
+const SECRET: &str = "a-secret-of-the-bus-0123456789abcdef";
+
+fn call(client: &mut Client, command: &str) -> String {
+    client.call(&command.split(' ').collect::<Vec<_>>()).flat()
+}
+
+#[test]
+fn config_shows_and_sets_passwords_only_for_those_who_manage_users_and_the_cluster_secret_for_none() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let options = format!(
+        "--cluster-secret {SECRET} --cluster-secret-previous old-{SECRET} --requirepass hunter2 --masterauth hunter2"
+    );
+    let node = Node::started(BINARY, directory.path(), &options.split(' ').collect::<Vec<_>>());
+    let (mut admin, mut tuner) = (node.client(), node.client());
+    call(&mut admin, "AUTH hunter2");
+    assert_eq!(call(&mut admin, "ACL SETUSER tuner on >pw +@all -acl|setuser"), "OK");
+    assert_eq!(call(&mut tuner, "AUTH tuner pw"), "OK");
+    let (all, some) = (call(&mut admin, "CONFIG GET *"), call(&mut tuner, "CONFIG GET *"));
+    assert!(all.contains("hunter2") && !all.contains(SECRET), "{all}");
+    assert!(some.contains("maxmemory") && !some.contains("hunter2") && !some.contains(SECRET), "{some}");
+    let mut guess = |secret: &str| call(&mut admin, &format!("CONFIG SET cluster-secret {secret}"));
+    assert_eq!(guess(SECRET), guess("wrong"));
+    for name in ["requirepass", "masterauth", "primaryauth"] {
+        for value in ["mine", "hunter2"] {
+            assert!(call(&mut tuner, &format!("CONFIG SET {name} {value}")).contains("may run ACL SETUSER"));
+        }
+    }
+    assert!(!node.log().contains(SECRET) && !node.log().contains("hunter2"));
+}
+
+#[test]
+fn where_data_go_and_how_long_they_stay_is_protected() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(BINARY, directory.path(), &["--enable-protected-configs", "no"]);
+    let (mut client, elsewhere) = (node.client(), format!("archive file://{}/x", directory.path().display()));
+    for change in
+        [&elsewhere, "archive-keep 1", "archive-delay 3600", "archive-backlog 1", "wal-retain-size 0"]
+    {
+        let reply = call(&mut client, &format!("CONFIG SET hz 20 {change}"));
+        assert!(reply.contains("can't set protected config"), "{change}: {reply}");
+    }
+    assert_eq!(call(&mut client, "CONFIG SET hz 20 archive-keep 14"), "OK", "it has that value");
+}
+
+fn all_within(path: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+    entries.flat_map(|entry| all_within(&entry.path())).chain([path.to_owned()]).collect()
+}
+
+#[test]
+fn data_archive_and_backup_are_their_owners_alone_whatever_the_umask() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let [data, archive, backup] = ["data", "archive", "backup"].map(|name| directory.path().join(name));
+    let with_umask = ["sh", "-c", "umask 0 && exec \"$@\"", "sh"];
+    let (url, dir) = (format!("file://{}", archive.display()), data.display().to_string());
+    let mut node =
+        Node::new(BINARY, directory.path(), &["--dir", &dir, "--archive", &url, "--archive-delay", "1"]);
+    node.run_within(&with_umask);
+    node.start();
+    call(&mut node.client(), "SET payroll private");
+    wait_for("the first upload", TIMEOUT, || (all_within(&archive).len() < 4).then(String::new));
+    let (from, to) = (node.address().to_string(), format!("file://{}", backup.display()));
+    let words = [BINARY, "backup", "--node", &from, &to];
+    let output = Command::new("sh").args(&with_umask[1..]).args(words).output().expect("it starts");
+    assert!(output.status.success(), "{}", text_of(&output));
+    assert_eq!(node.log().matches("HF.ARCHIVE BACKUP").count(), 1, "a copy of all data is logged");
+    node.terminate();
+    let is_open = |path: &PathBuf| path.metadata().expect("it exists").mode() & 0o077 != 0;
+    let open: Vec<_> =
+        [&data, &archive, &backup].into_iter().flat_map(|top| all_within(top)).filter(is_open).collect();
+    assert!(open.is_empty(), "{open:?}");
+
+    // As `cp -r` leaves it.
+    std::fs::set_permissions(data.join("wal"), PermissionsExt::from_mode(0o755)).expect("it is ours");
+    node.start();
+    assert!(!is_open(&data.join("wal")));
+
+    // So root must not leave files in the directory of another user's node.
+    node.terminate();
+    if std::os::unix::fs::chown(data.join("node"), Some(65534), None).is_ok() {
+        for words in [["salvage", "--accept-loss", &dir], ["cluster", "recover", &dir]] {
+            let output = Command::new(BINARY).args(words).output().expect("it starts");
+            assert!(text_of(&output).contains("sudo -u '#65534'"), "{}", text_of(&output));
+        }
+    }
+}
+
+#[test]
+fn a_tool_uses_its_passwords_and_does_not_show_them_in_the_process_list() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("it is bound");
+    let (url, to) = (format!("redis://app:hunter2@{address}"), address.to_string());
+    for words in [
+        &["import", "--from", &url, "--to", &to, "--password=hunter2"][..],
+        &["status", "--port", &address.port().to_string(), "-a", "hunter2"],
+    ] {
+        let mut tool = Command::new(BINARY).args(words).spawn().expect("it starts");
+        let (connection, _) = listener.accept().expect("the tool connects");
+        let shown = std::fs::read_to_string(format!("/proc/{}/cmdline", tool.id()));
+        let request = holdfast_harness::client::read_reply(&mut std::io::BufReader::new(&connection));
+        tool.kill().and_then(|()| tool.wait()).expect("it ends");
+        let shown = shown.expect("the tool runs");
+        assert!(shown.contains(words[0]) && !shown.contains("hunter2"), "{shown}");
+        assert!(request.expect("it logs in").flat().contains("hunter2"));
+    }
+}
+
+#[test]
+fn a_client_that_does_not_log_in_is_closed_whatever_it_sends() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Node::started(BINARY, directory.path(), &["--requirepass", "pw"]);
+    let [mut admin, mut after_reset, silent, mut busy] = [(); 4].map(|()| node.client());
+    assert_eq!([&mut admin, &mut after_reset].map(|client| call(client, "AUTH pw")), ["OK", "OK"]);
+    assert_eq!(call(&mut admin, "CONFIG SET login-timeout 2"), "OK");
+    wait_for("the strangers to be closed", TIMEOUT, || {
+        (busy.try_call(&["RESET"]).is_ok() || !silent.is_closed()).then(String::new)
+    });
+    assert_eq!(call(&mut after_reset, "RESET"), "RESET");
+    wait_for("the client that has logged out to be closed", TIMEOUT, || {
+        (!after_reset.is_closed()).then(String::new)
+    });
+    assert_eq!(call(&mut admin, "PING"), "PONG");
+}
+
+#[test]
+fn the_metrics_port_answers_only_for_names_that_it_knows() {
+    if let Some(why) = web::missing(&["curl"]) {
+        return skip_test(why);
+    }
+    let (directory, port) = (tempfile::tempdir().expect("a temporary directory"), free_port().to_string());
+    let _node = Node::started(
+        BINARY,
+        directory.path(),
+        &["--metrics-port", &port, "--metrics-hosts", "a.example.com"],
+    );
+    let status = |host: &str| {
+        web::curl(&["--header", &format!("Host:{host}"), &format!("127.0.0.1:{port}/metrics")]).0
+    };
+    for known in ["", " 10.0.0.1:9000", " [::1]", " [::1]:9000", " localhost:1", " A.example.com."] {
+        assert_eq!(status(known), 200, "{known}");
+    }
+    for other in
+        [" evil.example", " localhost.evil.example", " 127.0.0.1.evil.example:9000", " b.a.example.com"]
+    {
+        assert_eq!(status(other), 421, "{other}");
+    }
+}

@@ -1,9 +1,0 @@
-//! The program under test: `holdfast`, built with the tests, so that they can start it as a real process.
-
-#[global_allocator]
-static ALLOCATOR: holdfast_storage::Allocator = holdfast_storage::Allocator;
-
-fn main() -> std::process::ExitCode {
-    holdfast_tests::process::die_with_test();
-    holdfast_tools::main()
-}

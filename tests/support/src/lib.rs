@@ -1,0 +1,23 @@
+//! Helpers that the tests of several packages share. This crate depends on no other crate of holdfast, so
+//! each of them can use it. Modules in layer order, lowest first.
+
+/// Skips a test on a machine that lacks something it needs.
+pub mod skip;
+/// Whether tests that take long run in full.
+pub mod long_run;
+/// Waits for a condition, with one generous timeout.
+pub mod wait;
+/// Bytes that earlier versions wrote, for the tests of the formats.
+pub mod samples;
+/// Decodes RESP replies.
+pub mod reply;
+/// Makes the replies of different servers comparable.
+pub mod normalize;
+/// Starts a real redis-server to compare with.
+pub mod redis;
+/// Makes random commands from templates.
+pub mod command_generator;
+/// Templates of random commands, by data type.
+pub mod templates;
+/// Makes Lua scripts from random bytes.
+pub mod lua_grammar;

@@ -1,0 +1,7 @@
+//! Tests that take long. An ordinary run has them shorter, or ignores them (`#[ignore]`, with the reason);
+//! `.ci/long` runs them in full.
+
+/// Whether tests run in full: with `HOLDFAST_TEST_LONG=1` in the environment, as `.ci/long` sets it.
+pub fn is_long_run() -> bool {
+    std::env::var("HOLDFAST_TEST_LONG").is_ok_and(|value| value == "1")
+}

@@ -1,0 +1,126 @@
+//! A real redis-server to compare with, if one is installed.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use super::reply::Reply;
+use crate::skip::skip_test;
+
+/// A running redis-server that stores no data on disk. It is stopped when this is dropped.
+pub struct RedisServer {
+    child: Child,
+    directory: tempfile::TempDir,
+}
+
+impl RedisServer {
+    /// Starts a redis-server. `None`, with a message, when it is not installed.
+    pub fn start() -> Option<Self> {
+        Self::start_at(0)
+    }
+
+    /// As [`Self::start`]. The server also listens on this port.
+    pub fn start_at(port: u16) -> Option<Self> {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("socket");
+        let mut command = Command::new("redis-server");
+        command.args(["--port", &port.to_string(), "--bind", "127.0.0.1"]);
+        command.args(["--save", "", "--appendonly", "no", "--unixsocket"]).arg(&socket);
+        command.arg("--dir").arg(directory.path()).stdout(Stdio::null()).stderr(Stdio::null());
+        match command.spawn() {
+            Ok(child) => Some(Self { child, directory }),
+            Err(error) => {
+                skip_test(format!("redis-server cannot be started ({error}; package redis-server)"));
+                None
+            }
+        }
+    }
+
+    /// Connects a client that speaks RESP2 or RESP3, and empties the server.
+    pub fn connect(&self, is_resp3: bool) -> RedisClient {
+        let socket = self.directory.path().join("socket");
+        let stream = (0..500).find_map(|_| {
+            std::thread::sleep(Duration::from_millis(10));
+            UnixStream::connect(&socket).ok()
+        });
+        let mut client = RedisClient::new(stream.expect("redis-server listens within five seconds"));
+        if is_resp3 {
+            client.call(&[b"HELLO".to_vec(), b"3".to_vec()]);
+        }
+        client.call(&[b"FLUSHALL".to_vec()]);
+        client
+    }
+}
+
+impl Drop for RedisServer {
+    fn drop(&mut self) {
+        self.child.kill().ok();
+        self.child.wait().ok();
+    }
+}
+
+/// A connection to a server.
+trait Stream: Read + Write + Send {}
+
+impl Stream for UnixStream {}
+
+impl Stream for TcpStream {}
+
+/// A client of a [`RedisServer`], or of another server.
+pub struct RedisClient {
+    stream: Box<dyn Stream>,
+    unread: Vec<u8>,
+}
+
+impl RedisClient {
+    fn new(stream: impl Stream + 'static) -> Self {
+        Self { stream: Box::new(stream), unread: Vec::new() }
+    }
+
+    /// Connects to the server on this port of this machine. Waits up to ten seconds for it.
+    pub fn at(port: u16) -> Self {
+        let connected = (0..1000).find_map(|_| {
+            std::thread::sleep(Duration::from_millis(10));
+            TcpStream::connect(("127.0.0.1", port)).ok()
+        });
+        Self::new(connected.expect("a server listens within ten seconds"))
+    }
+
+    /// Sends a command, given as words between spaces, and waits for its reply.
+    pub fn run(&mut self, command: &str) -> Reply {
+        self.call(&words(command))
+    }
+
+    /// Sends a command and waits for its reply.
+    pub fn call(&mut self, words: &[Vec<u8>]) -> Reply {
+        let encoded = self.encoded(words);
+        Reply::decode(&encoded).expect("a whole reply").0
+    }
+
+    /// As [`Self::call`], but returns the reply as it was received.
+    pub fn encoded(&mut self, words: &[Vec<u8>]) -> Vec<u8> {
+        let mut request = format!("*{}\r\n", words.len()).into_bytes();
+        for word in words {
+            request.extend(format!("${}\r\n", word.len()).into_bytes());
+            request.extend(word);
+            request.extend(b"\r\n");
+        }
+        self.stream.write_all(&request).unwrap();
+        let mut chunk = vec![0; 1 << 16];
+        loop {
+            if let Some((_, length)) = Reply::decode(&self.unread) {
+                return self.unread.drain(..length).collect();
+            }
+            let count = self.stream.read(&mut chunk).unwrap();
+            assert!(count > 0, "redis-server closed the connection");
+            self.unread.extend_from_slice(&chunk[..count]);
+        }
+    }
+}
+
+/// Splits a command into its words. `''` is an empty word.
+pub fn words(command: &str) -> Vec<Vec<u8>> {
+    command.split_whitespace().map(|word| word.replace("''", "").into_bytes()).collect()
+}

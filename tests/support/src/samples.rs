@@ -1,0 +1,147 @@
+//! Golden samples: bytes that earlier versions of holdfast wrote. The tests of the formats compare them with
+//! what the code of today reads and writes. The file README.md beside this one says where the samples come
+//! from, and what to do when a format changes.
+
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Write as _};
+use std::path::PathBuf;
+
+/// With this variable in the environment, [`check`] adds samples that are missing. Its value names the
+/// version that writes them.
+const ADD: &str = "HOLDFAST_ADD_SAMPLES";
+
+/// The bytes that a line holds; more of them continue in the next line.
+const LINE_BYTES: usize = 64;
+/// As many equal bytes are written as one of them and their number.
+const EQUAL_BYTES: usize = 16;
+
+/// A sample's name and its bytes.
+pub type Sample = (String, Vec<u8>);
+
+/// What today's code writes for each of these values. A sample has the name of its value's variant. If there
+/// are several of a variant, the further ones have a number.
+pub fn of_each<T: Debug>(values: &[T], mut encode: impl FnMut(&T) -> Vec<u8>) -> Vec<Sample> {
+    let mut counts = BTreeMap::new();
+    let sample = |value: &T| {
+        let text = format!("{value:?}");
+        let name = text.split(|letter: char| !letter.is_alphanumeric()).next().unwrap_or_default();
+        let count = counts.entry(name.to_owned()).and_modify(|count| *count += 1).or_insert(1);
+        let name = if *count == 1 { name.to_owned() } else { format!("{name} {count}") };
+        (name, encode(value))
+    };
+    values.iter().map(sample).collect()
+}
+
+/// The samples in this text file of the folder `tests/formats`, by their names.
+///
+/// # Panics
+/// When the file cannot be read.
+pub fn read(file: &str) -> BTreeMap<String, Vec<u8>> {
+    let path = path_of(file);
+    let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    parse(&text).unwrap_or_else(|line| panic!("{}: this is no line of a sample: {line}", path.display()))
+}
+
+/// Checks that today's code writes all samples in this text file as they are there. `today` is what it
+/// writes.
+///
+/// # Panics
+/// When it writes other bytes, or when a sample is missing, or is not among those of `today`. The message
+/// says what to do.
+pub fn check(file: &str, today: &[Sample]) {
+    let (path, place) = (path_of(file), format!("tests/formats/{file}.txt"));
+    let mut known = if path.exists() { read(file) } else { BTreeMap::new() };
+    let mut missing = String::new();
+    for (name, bytes) in today {
+        match known.remove(name) {
+            None => write!(missing, "{name}\n{}", lines(bytes)).expect("text can be appended"),
+            Some(sample) if sample == *bytes => {}
+            Some(sample) => {
+                let same = sample.iter().zip(bytes).take_while(|(old, new)| old == new).count();
+                panic!(
+                    "\n\n{place}: the bytes of `{name}` have changed, from byte {same} on. Today's code writes:\n{}\
+                     Nodes and directories of earlier versions have the bytes of the sample. Either undo the change, or make it a \
+                     new version of the format, as tests/formats/README.md describes.\n",
+                    lines(bytes)
+                );
+            }
+        }
+    }
+    let unused: Vec<_> = known.into_keys().collect();
+    assert!(
+        unused.is_empty(),
+        "\n\n{place}: no test reads the samples {unused:?}. Earlier versions wrote them, so today's code must still read them: test \
+         it, as tests/formats/README.md describes.\n"
+    );
+    match std::env::var(ADD) {
+        _ if missing.is_empty() => {}
+        Ok(version) => {
+            let text = std::fs::read_to_string(&path).unwrap_or_default();
+            let written = std::fs::write(&path, format!("{text}# Written by {version}:\n{missing}"));
+            written.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        }
+        Err(_) => panic!(
+            "\n\n{place} lacks these samples:\n{missing}If their bytes are as they will stay, add them: run this test with {ADD}=VERSION \
+             in the environment, where VERSION is the first version that writes them.\n"
+        ),
+    }
+}
+
+fn path_of(file: &str) -> PathBuf {
+    let mut folders =
+        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|root| root.join("tests/formats"));
+    folders
+        .find(|folder| folder.is_dir())
+        .expect("the package is in the repository")
+        .join(format!("{file}.txt"))
+}
+
+/// The bytes as indented lines of hexadecimal digits. `00x40` stands for 40 zeros.
+fn lines(bytes: &[u8]) -> String {
+    let (mut text, mut plain) = (String::new(), Vec::new());
+    let mut write_plain = |plain: &mut Vec<u8>, more: &str| {
+        for line in plain.chunks(LINE_BYTES) {
+            let digits: String = line.iter().map(|byte| format!("{byte:02x}")).collect();
+            writeln!(text, "  {digits}").expect("text can be appended");
+        }
+        plain.clear();
+        text.push_str(more);
+    };
+    for run in bytes.chunk_by(|byte, next| byte == next) {
+        if run.len() >= EQUAL_BYTES {
+            write_plain(&mut plain, &format!("  {:02x}x{}\n", run[0], run.len()));
+        } else {
+            plain.extend_from_slice(run);
+        }
+    }
+    write_plain(&mut plain, "");
+    text
+}
+
+/// Reads the samples of a file. The error is a line that cannot be read.
+fn parse(text: &str) -> Result<BTreeMap<String, Vec<u8>>, &str> {
+    let (mut samples, mut name) = (BTreeMap::<_, Vec<u8>>::new(), "");
+    for line in text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()) {
+        match line.strip_prefix("  ") {
+            None => {
+                name = line;
+                if samples.insert(name.to_owned(), Vec::new()).is_some() {
+                    return Err(line);
+                }
+            }
+            Some(bytes) => {
+                let sample = samples.get_mut(name).ok_or(line)?;
+                sample.extend(bytes_of(bytes).ok_or(line)?);
+            }
+        }
+    }
+    Ok(samples)
+}
+
+fn bytes_of(line: &str) -> Option<Vec<u8>> {
+    if let Some((byte, count)) = line.split_once('x') {
+        return Some(vec![u8::from_str_radix(byte, 16).ok()?; count.parse().ok()?]);
+    }
+    let pairs = line.as_bytes().chunks(2);
+    pairs.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
+}

@@ -1,0 +1,29 @@
+//! Tests wait for a condition, never for a time, so a busy machine only makes them slower.
+
+use std::time::{Duration, Instant};
+
+/// How long a test waits for something that must happen. Only a failing test waits this long.
+pub const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Waits until `complaint` returns `None`. Until then it says what is missing.
+///
+/// # Panics
+/// When it still returns a complaint after `timeout`.
+#[track_caller]
+pub fn wait_for(what: &str, timeout: Duration, mut complaint: impl FnMut() -> Option<String>) {
+    let (deadline, mut pause) = (Instant::now() + timeout, Duration::from_millis(1));
+    while let Some(missing) = complaint() {
+        assert!(Instant::now() < deadline, "waited {timeout:?} for {what}: {missing}");
+        std::thread::sleep(pause);
+        pause = (2 * pause).min(Duration::from_millis(30));
+    }
+}
+
+/// Waits until `holds` returns `true`.
+///
+/// # Panics
+/// When it still returns `false` after [`TIMEOUT`].
+#[track_caller]
+pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+    wait_for(what, TIMEOUT, || (!holds()).then(|| "it did not happen".to_owned()));
+}

@@ -1,0 +1,43 @@
+//! Applications that people run on Redis, from the package registries. They work unchanged while a server is
+//! killed in the middle of their work: the master of a cluster that `holdfast up` has started, or, for a
+//! library that knows no cluster, a single node that comes back at once. Their programs are in
+//! `tests/clients`. These count everything by numbers of their own.
+
+use crate::BINARY;
+/// Judges what applications note about their jobs.
+mod ledger;
+/// Installs applications and runs them.
+mod programs;
+/// Queues of jobs and of messages.
+mod jobs;
+/// Libraries for locks.
+mod locks;
+/// What web servers keep: caches, sessions, counted requests.
+mod web;
+/// Queues of jobs on a replica set.
+mod replica_set;
+/// Client libraries that ask Sentinels for the master.
+mod sentinel_clients;
+
+const TARGET: &str = env!("CARGO_TARGET_TMPDIR");
+const SUITE: holdfast_harness::cluster::Suite =
+    holdfast_harness::cluster::Suite { binary: BINARY, target: TARGET, name: "applications" };
+const NODE_REDIS: &str = "redis@5.12.5";
+const PYTHON_PACKAGES: [&str; 8] = [
+    "celery[redis]==5.7.0",
+    "redis==6.4.0",
+    "python-redis-lock==4.0.1",
+    "redlock-py==1.0.8",
+    "rq==2.6.1",
+    "django==5.2.9",
+    "channels==4.3.2",
+    "channels_redis==4.3.0",
+];
+const NODE_PACKAGES: [&str; 6] = [
+    "bullmq@5.81.6",
+    "ioredis@5.8.2",
+    "redlock@5.0.0-beta.2",
+    "express@5.1.0",
+    "express-rate-limit@8.2.1",
+    "rate-limit-redis@4.3.0",
+];

@@ -1,0 +1,323 @@
+//! Sidekiq, Celery, RQ and BullMQ on one replica set, all at the same time. Each runs twice: behind one
+//! address, and with Sentinels. Their programs are in `tests/clients/replica_set`, and note these events:
+//!
+//! | event | meaning |
+//! |---|---|
+//! | `queued` | the library has said that the job is stored |
+//! | `failed` | it has reported an error instead |
+//! | `began` | a worker begins with the job |
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use holdfast_harness::balancer::Balancer;
+use holdfast_harness::network::Network;
+use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::wait::TIMEOUT;
+
+use super::SUITE;
+use super::programs::{Application, Steady};
+
+/// So many programs keep a small machine busy. Its pauses must not cause elections.
+const PATIENT: [&str; 4] = ["--cluster-node-timeout", "15000", "--cluster-lease-time", "3000"];
+
+struct Library {
+    name: &'static str,
+    install: fn() -> Option<Application>,
+    sender: &'static str,
+    worker: &'static [&'static str],
+    /// So many jobs can be on their way to the worker when a member fails, which the library does not fetch
+    /// again within the test.
+    lost_max: usize,
+}
+
+const LIBRARIES: [Library; 4] = [
+    // Each of its threads waits in BRPOP.
+    Library {
+        name: "Sidekiq",
+        install: Application::in_ruby,
+        sender: "with_sidekiq.rb",
+        worker: &["-S", "sidekiq", "--require", "./with_sidekiq.rb"],
+        lost_max: 10,
+    },
+    Library {
+        name: "Celery",
+        install: Application::in_python,
+        sender: "with_celery.py",
+        worker: &["-m", "celery", "-A", "with_celery", "worker"],
+        lost_max: 1,
+    },
+    // Such a job stays in a list, where RQ finds it after some minutes.
+    Library {
+        name: "RQ",
+        install: Application::in_python,
+        sender: "with_rq.py",
+        worker: &["with_rq.py", "work"],
+        lost_max: 1,
+    },
+    Library {
+        name: "BullMQ",
+        install: Application::in_javascript,
+        sender: "with_bullmq.js",
+        worker: &["with_bullmq.js", "work"],
+        lost_max: 0,
+    },
+];
+
+/// What an application has noted.
+#[derive(Default)]
+struct Ledger {
+    queued: Vec<u64>,
+    failed: usize,
+    runs: BTreeMap<u64, usize>,
+}
+
+/// A library with a program that sends jobs, and a worker.
+struct Queue {
+    name: String,
+    library: &'static Library,
+    sender: Steady,
+    worker: Steady,
+    application: Application,
+    workers_ended: usize,
+    /// What was found after earlier faults.
+    judged: Outcome,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+struct Outcome {
+    lost: usize,
+    run_twice: usize,
+    failed_enqueues: usize,
+    workers_ended: usize,
+}
+
+impl Queue {
+    /// Also starts a worker that has ended again, as service managers do.
+    fn ledger(&mut self) -> Ledger {
+        assert!(!self.sender.has_ended(), "the sender of {} has ended", self.name);
+        if self.worker.has_ended() {
+            self.workers_ended += 1;
+            self.worker = self.application.start_steady(self.library.worker);
+        }
+        let mut ledger = Ledger::default();
+        for line in self.application.ledger().lines() {
+            let (event, number) = line.split_once(' ').expect("an event and a number");
+            let number = number.parse().expect("a number");
+            match event {
+                "queued" => ledger.queued.push(number),
+                "failed" => ledger.failed += 1,
+                _ => *ledger.runs.entry(number).or_default() += 1,
+            }
+        }
+        ledger
+    }
+
+    /// What has happened since the last judgement, to the first `count` acknowledged jobs.
+    fn outcome(&mut self, count: usize) -> (Outcome, Outcome) {
+        let (ledger, before) = (self.ledger(), self.judged);
+        let all = Outcome {
+            lost: ledger.queued[..count].iter().filter(|number| !ledger.runs.contains_key(number)).count(),
+            run_twice: ledger.runs.values().filter(|runs| **runs > 1).count(),
+            failed_enqueues: ledger.failed,
+            workers_ended: self.workers_ended,
+        };
+        let new = Outcome {
+            lost: all.lost.saturating_sub(before.lost),
+            run_twice: all.run_twice - before.run_twice,
+            failed_enqueues: all.failed_enqueues - before.failed_enqueues,
+            workers_ended: all.workers_ended - before.workers_ended,
+        };
+        (new, all)
+    }
+}
+
+struct Trial {
+    queues: Vec<Queue>,
+    _balancer: Balancer,
+    set: ReplicaSet,
+}
+
+impl Trial {
+    fn begin(set: ReplicaSet, has_timeouts: bool) -> Option<Self> {
+        let balancer = Balancer::over((0..3).map(|index| set.service_address(index)));
+        let sentinels: Vec<_> = (0..3).map(|index| set.sentinel_address(index).to_string()).collect();
+        let mut queues = Vec::new();
+        for (way, sentinels) in [("one address", String::new()), ("Sentinel", sentinels.join(" "))] {
+            for library in &LIBRARIES {
+                let mut application = (library.install)()?;
+                application.set_variable("PORTS", balancer.port());
+                application.set_variable("SENTINELS", &sentinels);
+                application.set_variable("DATABASE", queues.len());
+                if has_timeouts {
+                    application.set_variable("TIMEOUTS", "yes");
+                }
+                queues.push(Queue {
+                    name: format!("{} by {way}", library.name),
+                    library,
+                    sender: application.start_steady(&[library.sender]),
+                    worker: application.start_steady(library.worker),
+                    application,
+                    workers_ended: 0,
+                    judged: Outcome::default(),
+                });
+            }
+        }
+        let mut trial = Self { queues, _balancer: balancer, set };
+        trial.await_new_jobs();
+        // While sixteen programs start, a library may run into a timeout of its own.
+        trial.judge("the start", |_, outcome| outcome.lost == 0);
+        Some(trial)
+    }
+
+    /// How long each queue takes to run a job that it sends from now on; `None` if longer than `patience`.
+    fn times_to_new_jobs(&mut self, patience: Duration) -> Vec<Option<Duration>> {
+        // The next job may be on its way already.
+        let old: Vec<_> = self.queues.iter_mut().map(|queue| queue.ledger().queued.len() + 1).collect();
+        let (began, mut times) = (Instant::now(), vec![None; old.len()]);
+        while times.contains(&None) && began.elapsed() < patience {
+            std::thread::sleep(Duration::from_millis(100));
+            for ((queue, old), time) in self.queues.iter_mut().zip(&old).zip(&mut times) {
+                let ledger = queue.ledger();
+                if ledger.queued.iter().skip(*old).any(|number| ledger.runs.contains_key(number)) {
+                    time.get_or_insert(began.elapsed());
+                }
+            }
+        }
+        times
+    }
+
+    /// Waits until all queues work, and returns how long each has taken.
+    fn await_new_jobs(&mut self) -> Vec<Option<Duration>> {
+        let times = self.times_to_new_jobs(TIMEOUT);
+        let stuck = self.queues.iter().zip(&times).filter(|(_, time)| time.is_none());
+        let stuck: Vec<_> = stuck.map(|(queue, _)| &queue.name).collect();
+        assert!(stuck.is_empty(), "{stuck:?} stand still\n{}", self.set.logs());
+        times
+    }
+
+    fn print_times(&self, fault: &str, times: &[Option<Duration>]) {
+        for (queue, time) in self.queues.iter().zip(times) {
+            println!("{fault}, {}: works again after {time:.1?}", queue.name);
+        }
+    }
+
+    /// Asserts that `is_allowed` holds for what has happened to each queue since the last call. Jobs get time
+    /// to run until it does.
+    fn judge(&mut self, fault: &str, is_allowed: impl Fn(&Library, Outcome) -> bool) {
+        let counts: Vec<_> = self.queues.iter_mut().map(|queue| queue.ledger().queued.len()).collect();
+        self.await_new_jobs();
+        let (began, mut wrong) = (Instant::now(), Vec::new());
+        for (queue, count) in self.queues.iter_mut().zip(counts) {
+            let (new, all) = loop {
+                let (new, all) = queue.outcome(count);
+                let may_mend =
+                    is_allowed(queue.library, Outcome { lost: 0, ..new }) && began.elapsed() < TIMEOUT;
+                if is_allowed(queue.library, new) || !may_mend {
+                    break (new, all);
+                }
+                std::thread::sleep(Duration::from_millis(100));
+            };
+            queue.judged = all;
+            println!("{fault}, {}: {count} jobs so far, {new:?}", queue.name);
+            if !is_allowed(queue.library, new) {
+                wrong.push((queue.name.clone(), new));
+            }
+        }
+        assert!(wrong.is_empty(), "{fault}: {wrong:?}\n{}", self.set.logs());
+    }
+
+    /// A library may send a job again whose answer it has not got, and so run it twice.
+    fn judge_failure(&mut self, fault: &str) {
+        self.judge(fault, |library, outcome| outcome.lost <= library.lost_max);
+    }
+
+    fn kill_the_master(&mut self) {
+        let master = self.set.wait_until_settled();
+        self.set.kill9(master);
+        let times = self.await_new_jobs();
+        self.print_times("kill -9", &times);
+        self.judge_failure("kill -9");
+        self.set.restart(master);
+    }
+}
+
+impl Drop for Trial {
+    fn drop(&mut self) {
+        self.queues.iter_mut().for_each(|queue| queue.worker.ask_to_end());
+    }
+}
+
+#[test]
+#[ignore = "takes long: .ci/long runs it"]
+fn job_queues_go_on_through_handovers_a_rolling_restart_and_a_kill() {
+    let Some(mut trial) = Trial::begin(ReplicaSet::formed(SUITE, "queues", &PATIENT), false) else { return };
+    for round in 1..=20 {
+        trial.set.hand_over_to(round % 3);
+        trial.set.wait_until_promoted(round % 3);
+        // Jobs are sent and fetched between two handovers.
+        std::thread::sleep(Duration::from_millis(300));
+    }
+    trial.judge("20 handovers", |_, outcome| outcome == Outcome::default());
+    let master = trial.set.wait_until_settled();
+    for member in (0..3).map(|step| (master + step) % 3) {
+        trial.set.stop(member);
+        trial.set.restart(member);
+        trial.set.wait_until_settled();
+        trial.await_new_jobs();
+    }
+    trial.judge("a rolling restart", |library, outcome| {
+        // A request can cross the close. RQ's worker ends then, and may be in the middle of taking a job.
+        let stranded_max = if library.name == "RQ" { outcome.workers_ended } else { 0 };
+        outcome.lost <= stranded_max && outcome.run_twice == 0
+    });
+    trial.kill_the_master();
+}
+
+/// With `has_timeouts` the queues must go on while the machine is silent. With their defaults some wait until
+/// it is back.
+fn through_faults_of_the_network(has_timeouts: bool) {
+    const SILENCE: Duration = Duration::from_secs(30);
+    let Ok(network) = Network::create().map_err(|error| skip_test(format!("{error:#}"))) else { return };
+    let options =
+        ["--protected-mode", "no", "--cluster-secret", "a secret", "--cluster-node-timeout", "4000"];
+    let mut set = ReplicaSet::stopped(SUITE, &format!("queues-network-{has_timeouts}"), 3, &options);
+    for (index, node) in set.nodes.iter_mut().enumerate() {
+        let (namespace, host) = network.machine(index);
+        node.move_to(namespace, host);
+        node.add_options(&["--cluster-announce-ip", &host.to_string()]);
+    }
+    set.restart_all();
+    set.form();
+    let Some(mut trial) = Trial::begin(set, has_timeouts) else { return };
+
+    // The silent machine has the master, and the first Sentinel in the applications' lists.
+    network.unplug(0).expect("the kernel allows it");
+    let times = trial.times_to_new_jobs(if has_timeouts { TIMEOUT } else { SILENCE });
+    trial.print_times("a silent machine", &times);
+    for (queue, time) in trial.queues.iter().zip(&times) {
+        let may_wait = !has_timeouts && queue.name.ends_with("by Sentinel");
+        assert!(time.is_some() || may_wait, "{} stands still", queue.name);
+    }
+    network.end_all_faults().expect("the kernel allows it");
+    trial.judge_failure("a silent machine");
+
+    network.cut_off(trial.set.wait_until_settled()).expect("the kernel allows it");
+    let times = trial.await_new_jobs();
+    trial.print_times("a cut", &times);
+    network.end_all_faults().expect("the kernel allows it");
+    trial.judge_failure("a cut");
+}
+
+#[test]
+#[ignore = "takes minutes: run it by hand"]
+fn by_hand_job_queues_keep_their_jobs_through_a_silent_machine_and_a_cut() {
+    through_faults_of_the_network(false);
+}
+
+#[test]
+#[ignore = "takes minutes: run it by hand"]
+fn by_hand_job_queues_with_timeouts_go_on_while_a_machine_is_silent() {
+    through_faults_of_the_network(true);
+}

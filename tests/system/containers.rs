@@ -1,0 +1,366 @@
+//! The image, the compose file and the Helm chart, with podman. There is no Kubernetes here: the test starts
+//! the containers that the chart describes, as a kubelet would. Root only.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Instant;
+
+use holdfast_harness::client::Client;
+use holdfast_harness::cluster::text_of;
+use holdfast_harness::{notices, peers, ports, web};
+use holdfast_test_support::skip::skip_test;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
+use serde_json::{Value, json};
+
+use crate::BINARY;
+
+const IMAGE: &str = concat!("localhost/holdfast:", env!("CARGO_PKG_VERSION"));
+const PASSWORD: &str = r#"a 'pass"word \n for tests\"#;
+const SECRET: &str = "0123456789abcdef0123456789abcdef";
+/// In all shards.
+const KEYS: usize = 20;
+
+/// A podman with a store of its own, and the image in it. Its containers and networks end with it.
+struct Podman {
+    folder: PathBuf,
+    page_port: u16,
+}
+
+impl Podman {
+    fn with_image(folder: PathBuf) -> Self {
+        let podman = Self { folder, page_port: ports::free_port() };
+        let path = podman.folder.display().to_string();
+        // What a test has left that was killed.
+        if podman.folder.exists() {
+            podman.remove_all();
+            std::fs::remove_dir_all(&podman.folder).expect("it can be removed");
+        }
+        // As little as possible is asked of the machine: no overlays, no systemd, no higher limits.
+        let engine = format!(
+            "[containers]\ndefault_ulimits = ['nofile=4096:4096', 'nproc=4096:4096']\ncgroups = 'no-conmon'\nlog_driver = 'k8s-file'\n\
+             [engine]\nruntime = 'runc'\ncgroup_manager = 'cgroupfs'\nevents_logger = 'none'\ntmp_dir = '/run/holdfast-test/podman'\n\
+             [network]\nnetwork_backend = 'netavark'\nnetwork_config_dir = '{path}/networks'\n"
+        );
+        let storage = format!(
+            "[storage]\ndriver = 'vfs'\ngraphroot = '{path}/store'\nrunroot = '/run/holdfast-test/store'\n"
+        );
+        std::fs::create_dir_all(&podman.folder).expect("a folder");
+        std::fs::write(podman.folder.join("containers.conf"), engine).expect("a file");
+        std::fs::write(podman.folder.join("storage.conf"), storage).expect("a file");
+        let context = format!("{path}/context");
+        podman.run(&[".ci/package", "image", BINARY, &context]);
+        podman.run(&["podman", "build", "--isolation", "chroot", "--tag", IMAGE, &context]);
+        podman
+    }
+
+    /// Runs a program in the repository.
+    fn try_run<W: AsRef<str>>(&self, words: &[W]) -> Result<String, String> {
+        let output = Command::new("env")
+            .args(words.iter().map(AsRef::as_ref))
+            .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))
+            .env("CONTAINERS_CONF", self.folder.join("containers.conf"))
+            .env("CONTAINERS_STORAGE_CONF", self.folder.join("storage.conf"))
+            .envs([("HOLDFAST_SECRET", SECRET), ("HOLDFAST_PASSWORD", PASSWORD)])
+            .env("HOLDFAST_PAGE_PORT", self.page_port.to_string())
+            .output()
+            .expect("env starts");
+        match output.status.success() {
+            true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
+            false => Err(text_of(&output)),
+        }
+    }
+
+    fn run<W: AsRef<str> + std::fmt::Debug>(&self, words: &[W]) -> String {
+        self.try_run(words).unwrap_or_else(|text| panic!("{words:?}: {text}"))
+    }
+
+    fn remove_all(&self) {
+        for words in [
+            &["podman", "rm", "--all", "--force", "--time", "0"][..],
+            &["podman", "network", "prune", "--force"],
+        ] {
+            if let Err(text) = self.try_run(words) {
+                eprintln!("{words:?}: {text}");
+            }
+        }
+    }
+
+    /// The clients' addresses of these containers.
+    fn addresses(&self, names: &[String]) -> Vec<SocketAddr> {
+        let format = "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}:7000";
+        names
+            .iter()
+            .map(|name| self.run(&["podman", "inspect", format, name]).parse().expect("an address"))
+            .collect()
+    }
+}
+
+impl Drop for Podman {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let logs = "for one in $(podman ps --all --format {{.Names}}); do echo --- $one; podman logs --tail 20 $one 2>&1; done";
+            println!("{:#?}", self.try_run(&["sh", "-c", logs]).map(|text| println!("{text}")));
+        }
+        self.remove_all();
+    }
+}
+
+/// Waits until one of the nodes gives this answer for each key. `options` are those of redis-cli.
+fn wait_for_keys(nodes: &[SocketAddr], options: &[&str], command: &str, wanted: &str) {
+    for key in 0..KEYS {
+        let ask = |node: &SocketAddr| {
+            let mut cli = Command::new("timeout");
+            cli.args(["5", "redis-cli", "-h", &node.ip().to_string(), "-p", &node.port().to_string()]);
+            cli.args(options).args(command.replace('#', &key.to_string()).split(' '));
+            text_of(&cli.env("REDISCLI_AUTH", PASSWORD).output().expect("redis-cli is installed"))
+        };
+        wait_for(command, TIMEOUT, || {
+            let replies: Vec<_> = nodes.iter().map(ask).collect();
+            (!replies.iter().any(|reply| reply.trim() == wanted)).then(|| format!("{replies:?}"))
+        });
+    }
+}
+
+/// Writes, lets `replace` kill and start all containers, and finds the writes at new addresses.
+fn replace_all(podman: &Podman, names: &[String], options: &[&str], replace: impl FnOnce()) {
+    let old = podman.addresses(names);
+    wait_for_keys(&old, options, "SET before:# kept", "OK");
+    let began = Instant::now();
+    replace();
+    let (started, new) = (began.elapsed(), podman.addresses(names));
+    assert!(old.iter().zip(&new).all(|(old, new)| old != new), "{old:?} became {new:?}");
+    wait_for_keys(&new, options, "SET after:# new", "OK");
+    println!(
+        "containers were replaced after {started:.1?}, all shards took writes after {:.1?}",
+        began.elapsed()
+    );
+    wait_for_keys(&new, options, "GET before:#", "kept");
+    for node in new {
+        wait_for("/readyz", TIMEOUT, || {
+            Some(web::curl(&[&format!("{}:9000/readyz", node.ip())]))
+                .filter(|answer| answer.0 != 200)
+                .map(|answer| answer.1)
+        });
+    }
+}
+
+fn compose(podman: &Podman) {
+    let compose = |words: &[&str]| {
+        podman.run(
+            &[
+                &["podman-compose", "--project-name", "try", "--file", "configs/container/compose.yaml"],
+                words,
+            ]
+            .concat(),
+        );
+    };
+    let up = |says: &str| {
+        compose(&["up", "--detach"]);
+        let code = podman.run(&["podman", "wait", "try_create_1"]);
+        let log = podman.run(&["podman", "logs", "try_create_1"]);
+        assert!(code == "0" && log.contains(says), "{log}");
+    };
+    up("any 1 machine may fail");
+    assert!(web::get(podman.page_port, "/").1.contains("<title>holdfast"));
+    let names = ["a1", "b1", "c1", "a2", "b2", "c2"].map(|name| format!("try_{name}_1"));
+    replace_all(podman, &names, &[], || {
+        podman.run(&["podman", "rm", "--all", "--force", "--time", "0"]);
+        up("nothing was changed");
+    });
+}
+
+/// The compose file of a replica set: a member that is not the master leads to it, and names it as a
+/// Sentinel.
+fn compose_replica_set(podman: &Podman) {
+    let port = ports::free_port();
+    let up = format!(
+        "HOLDFAST_SERVICE_PORT={port} podman-compose --project-name set --file configs/container/replica-set.yaml up --detach"
+    );
+    podman.run(&up.split(' ').collect::<Vec<_>>());
+    let code = podman.run(&["podman", "wait", "set_create_1"]);
+    assert_eq!(code, "0", "{}", podman.run(&["podman", "logs", "set_create_1"]));
+    wait_for_keys(&[([127, 0, 0, 1], port).into()], &[], "SET before:# kept", "OK");
+    let status = ["--env=HOLDFAST_PASSWORD", "set_b_1", "holdfast", "status", "--host=c"];
+    podman.run(&[&["podman", "exec"], &status[..]].concat());
+    podman.run(&["podman", "rm", "--force", "--time", "0", "set_a_1"]);
+    let other = podman.addresses(&["set_b_1".to_owned()])[0].ip();
+    wait_for_keys(&[(other, 6379).into()], &[], "GET before:#", "kept");
+    let mut sentinel = Client::connect(SocketAddr::new(other, 26379)).expect("a connection");
+    let named = sentinel.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "main"]).flat();
+    assert!(["b 6379", "c 6379"].contains(&&*named), "{named}");
+}
+
+/// With `replicaSet` the chart has one service over three members.
+fn chart_of_replica_set(podman: &Podman, helm: &str) {
+    let objects = chart(podman, helm, "--is-upgrade=false", "replicaSet=main");
+    // The last service is the clients'.
+    let of_kind =
+        |kind: &str| objects.iter().rfind(|object| object["kind"] == kind).expect("it is in the chart");
+    let (service, members) = (&of_kind("Service")["spec"], &of_kind("StatefulSet")["spec"]);
+    assert_eq!(
+        service["ports"],
+        json!([{"name": "redis", "port": 6379}, {"name": "sentinel", "port": 26379}])
+    );
+    assert_eq!(
+        (&service["selector"], &members["replicas"]),
+        (&members["selector"]["matchLabels"], &json!(3))
+    );
+    let container = &members["template"]["spec"]["containers"][0];
+    assert_eq!(container["readinessProbe"]["httpGet"]["path"], "/readyz");
+    assert!(container["lifecycle"]["preStop"]["sleep"]["seconds"].as_u64() > Some(0));
+    let config = of_kind("ConfigMap")["data"]["holdfast.conf"].as_str().expect("a file");
+    assert!(config.contains("\nreplica-set \"main\"\nservice-port 6379\nsentinel-port 26379\n"), "{config}");
+    assert!(of_kind("NetworkPolicy").to_string().contains(r#"{"port":6379},{"port":26379}"#));
+    let create = container_of(of_kind("Job"), &[]).join(" ");
+    assert!(create.matches(":7000").count() == 3 && !create.contains("--replicas"), "{create}");
+}
+
+/// The objects of the chart, for the release `shop` in the namespace `default`.
+fn chart(podman: &Podman, helm: &str, option: &str, values: &str) -> Vec<Value> {
+    let values = format!("--set=image=localhost/holdfast,{values}");
+    podman.run(&[helm, "lint", "--strict", "configs/helm/holdfast", &values]);
+    let text = podman.run(&[
+        helm,
+        "template",
+        "shop",
+        "configs/helm/holdfast",
+        "--namespace=default",
+        option,
+        &values,
+    ]);
+    // podman-compose has brought the reader of YAML.
+    let to_json = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.argv[1]))))";
+    serde_json::from_str(&podman.run(&["/usr/bin/python3", "-c", to_json, &text])).expect("it is JSON")
+}
+
+/// The end of `podman run` for the container of a pod: its variables, its image and its arguments. `fields`
+/// are what Kubernetes would know of the pod.
+fn container_of(object: &Value, fields: &[(&str, &str)]) -> Vec<String> {
+    let container = &object["spec"]["template"]["spec"]["containers"][0];
+    let text = |value: &Value| value.as_str().expect("a text").to_owned();
+    let expanded = |text: String, known: &[(String, String)]| {
+        known.iter().fold(text, |text, (name, value)| text.replace(&format!("$({name})"), value))
+    };
+    let fields = [fields, &[("cluster-secret", SECRET), ("password", PASSWORD)]].concat();
+    let mut known = Vec::new();
+    for variable in container["env"].as_array().expect("variables") {
+        let from = &variable["valueFrom"];
+        let value = match from["fieldRef"]["fieldPath"].as_str().or(from["secretKeyRef"]["key"].as_str()) {
+            Some(field) => fields.iter().find(|(name, _)| *name == field).expect(field).1.to_owned(),
+            None => expanded(text(&variable["value"]), &known),
+        };
+        known.push((text(&variable["name"]), value));
+    }
+    let arguments =
+        container["args"].as_array().expect("arguments").iter().map(|word| expanded(text(word), &known));
+    let variables = known.iter().map(|(name, value)| format!("--env={name}={value}"));
+    variables.chain([text(&container["image"])]).chain(arguments).collect()
+}
+
+fn pods(podman: &Podman, helm: &str) {
+    let objects = chart(podman, helm, "--is-upgrade=false", "tlsSecret=tls,environmentSecret=aws");
+    let of_kind =
+        |kind: &str| objects.iter().find(|object| object["kind"] == kind).expect("it is in the chart");
+    assert_eq!(of_kind("PodDisruptionBudget")["spec"]["maxUnavailable"], 1);
+    let is_for_bus = |rule: &&Value| rule["ports"].to_string().contains("17000");
+    let rules = of_kind("NetworkPolicy")["spec"]["ingress"].as_array().expect("rules");
+    let may_use_bus: Vec<&Value> = rules.iter().filter(is_for_bus).map(|rule| &rule["from"]).collect();
+    assert_eq!(may_use_bus, [&json!([{"podSelector": of_kind("StatefulSet")["spec"]["selector"]}])]);
+    assert!(
+        rules.iter().all(|rule| rule["from"][0].is_object() && rule["ports"][0].is_object()),
+        "{rules:?}"
+    );
+    let config = podman.folder.join("config");
+    std::fs::create_dir_all(&config).expect("a folder");
+    let text = of_kind("ConfigMap")["data"]["holdfast.conf"].as_str().expect("a file");
+    std::fs::write(config.join("holdfast.conf"), text).expect("a file");
+    holdfast_harness::certificates::make_certificates(&config);
+    let shown = config.display().to_string();
+    podman.run(&[
+        "sh",
+        "-c",
+        "cd \"$0\" && mv node.crt tls.crt && mv node.key tls.key && chmod a+rX . *",
+        &shown,
+    ]);
+    podman.run(&["podman", "network", "create", "--subnet", "10.89.77.0/24", "pods"]);
+    let run = |options: &str, mounts: &[String], container: Vec<String>| {
+        let usual =
+            format!("podman run --network=pods --read-only --read-only-tmpfs=false --cap-drop=ALL {options}");
+        podman.run(&[&usual.split(' ').map(str::to_owned).collect::<Vec<_>>(), mounts, &container].concat())
+    };
+    let names: Vec<String> = (0..6).map(|number| format!("shop-{number}")).collect();
+    assert_eq!(of_kind("StatefulSet")["spec"]["replicas"], names.len());
+    let start_all = |hosts: [u8; 6]| {
+        for (number, (name, host)) in names.iter().zip(hosts).enumerate() {
+            let (ip, machine, all) =
+                (format!("10.89.77.{host}"), format!("machine-{}", number % 3), "shop-nodes.default.svc");
+            let fields = [("status.podIP", &*ip), ("metadata.name", name), ("spec.nodeName", &machine)];
+            let options = format!(
+                "--detach --name={name} --ip={ip} --network-alias={all} --network-alias={name}.{all}"
+            );
+            let mounts = [format!("{name}:/data"), format!("{shown}:/config:ro"), format!("{shown}:/tls:ro")];
+            run(
+                &options,
+                &mounts.map(|mount| format!("--volume={mount}")),
+                container_of(of_kind("StatefulSet"), &fields),
+            );
+        }
+    };
+    start_all([101, 102, 103, 104, 105, 106]);
+    let authority = format!("--volume={shown}/ca.crt:/tls/ca.crt:ro");
+    let created = run("--rm", std::slice::from_ref(&authority), container_of(of_kind("Job"), &[]));
+    assert!(created.contains("any 1 machine may fail"), "{created}");
+    let plain =
+        Client::connect(podman.addresses(&names)[0]).and_then(|mut client| client.try_call(&["PING"]));
+    assert!(plain.is_err(), "a port is without TLS: {plain:?}");
+    let upgrade = chart(podman, helm, "--is-upgrade", "tlsSecret=tls");
+    let check = upgrade.iter().find(|object| object["kind"] == "Job").expect("it is in the chart");
+    let check = [
+        &["podman", "run", "--rm", "--network=pods", &authority].map(str::to_owned),
+        &container_of(check, &[])[..],
+    ]
+    .concat();
+    wait_for("the check to find only that the test's certificate ends soon", TIMEOUT, || {
+        match podman.try_run(&check) {
+            Err(text) if text.starts_with("PROBLEM  6 things need attention; all slots are served") => None,
+            other => Some(format!("{other:?}")),
+        }
+    });
+    // First no node is where one was, then each is where another one was.
+    for hosts in [[111, 112, 113, 114, 115, 116], [112, 113, 114, 115, 116, 111]] {
+        replace_all(podman, &names, &["--tls", "--insecure"], || {
+            podman.run(&["podman", "rm", "--all", "--force", "--time", "0"]);
+            start_all(hosts);
+        });
+    }
+}
+
+#[test]
+#[ignore = "takes long: .ci/long runs it"]
+fn all_containers_are_replaced_at_once_and_serve_their_data_at_new_addresses() {
+    let helm = peers::installed("helm", "helm").display().to_string();
+    let helm = if web::missing(&[&helm]).is_none() { helm } else { "helm".to_owned() };
+    let no_root = (!rustix::process::geteuid().is_root()).then(|| "only root may do this".to_owned());
+    if let Some(why) = no_root.or_else(|| web::missing(&["podman", "podman-compose", "runc", &helm])) {
+        return skip_test(why);
+    }
+    let podman = Podman::with_image(Path::new(env!("CARGO_TARGET_TMPDIR")).join("containers"));
+    let (unstarted, copy) =
+        (podman.run(&["podman", "create", "--network=none", IMAGE]), podman.folder.join("doc"));
+    podman.run(&[
+        "podman",
+        "cp",
+        &format!("{unstarted}:/usr/share/doc/holdfast"),
+        &copy.display().to_string(),
+    ]);
+    podman.run(&["podman", "rm", "--volumes", &unstarted]);
+    notices::assert_complete(&copy);
+    chart(&podman, &helm, "--is-upgrade=false", "replicas=2");
+    chart_of_replica_set(&podman, &helm);
+    compose_replica_set(&podman);
+    podman.remove_all();
+    compose(&podman);
+    podman.remove_all();
+    pods(&podman, &helm);
+}

@@ -1,0 +1,220 @@
+//! Older versions of holdfast: today's nodes go on with the directories that they left, and replace their
+//! nodes one by one while clients write.
+//!
+//! The directories are kept in `tests/formats/clusters`. The second part needs an older program, which
+//! `HOLDFAST_OLD_BINARY` names: `holdfast-server`, or `holdfast server`, with its path
+//! (`tests/formats/build-older COMMIT` builds one). Without it today's program stands in, which tries only
+//! the procedure.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use holdfast_harness::background_writers::BackgroundWriters;
+use holdfast_harness::client::{Client, Reply};
+use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
+use holdfast_harness::ports;
+use holdfast_harness::process::Node;
+use holdfast_harness::router::Router;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
+
+const SUITE: Suite = crate::suite("older_versions");
+/// Small files, and a log that has everything although its machine was switched off: the kept directories
+/// were copied from nodes that were killed.
+const OPTIONS: &[&str] =
+    &["--wal-segment-size", "1mb", "--appendfsync", "always", "--cluster-secret", "a secret"];
+/// The kept clusters know their nodes by these addresses.
+const HOST: Ipv4Addr = Ipv4Addr::new(127, 44, 0, 1);
+const FIRST_PORT: u16 = 19_901;
+const NODES: u16 = 6;
+/// The folder of the node without a cluster, beside those of the cluster's nodes.
+const ALONE: &str = "alone";
+
+fn folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("formats/clusters")
+}
+
+/// The versions whose directories are kept.
+fn versions() -> Vec<String> {
+    let files = std::fs::read_dir(folder()).expect("the folder of the kept directories");
+    let names = files.map(|file| file.expect("a file").file_name().to_string_lossy().into_owned());
+    let mut versions: Vec<_> =
+        names.filter_map(|name| name.strip_suffix(".tar.gz").map(str::to_owned)).collect();
+    versions.sort();
+    assert!(!versions.is_empty(), "no directories are kept");
+    versions
+}
+
+/// The replies that are kept with a version's directories.
+fn kept_replies(version: &str, part: &str) -> String {
+    let path = folder().join(format!("{version}-{part}.txt"));
+    std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+fn run(command: &mut Command) {
+    let output = command.output().expect("the program is installed");
+    assert!(output.status.success(), "{command:?}: {}", text_of(&output));
+}
+
+/// Nodes that do not run yet, at the addresses of the kept clusters.
+fn nodes_at_kept_addresses(name: &str) -> ClusterUnderTest {
+    let mut cluster = ClusterUnderTest::stopped_nodes(SUITE, name, NODES.into(), OPTIONS);
+    for (node, port) in cluster.nodes.iter_mut().zip(FIRST_PORT..) {
+        node.set_address(HOST, port);
+        node.add_options(&["--cluster-announce-ip", &HOST.to_string()]);
+    }
+    cluster
+}
+
+/// Sends a command, given as text, to the node that serves its key. If a node does not answer, another one is
+/// asked.
+fn ask_cluster(router: &mut Router, command: &str) -> Reply {
+    let words: Vec<_> = command.split(' ').collect();
+    let mut replies = (0..NODES).map(|_| router.call(&words));
+    replies.find_map(Result::ok).expect("a node of the cluster answers")
+}
+
+fn ask_node(client: &mut Client, command: &str) -> Reply {
+    client.call(&command.split(' ').collect::<Vec<_>>())
+}
+
+fn router_of(cluster: &ClusterUnderTest) -> Router {
+    let addresses: Vec<SocketAddr> = cluster.nodes.iter().map(Node::address).collect();
+    Router::of(&addresses, None)
+}
+
+fn assert_cluster_has(cluster: &ClusterUnderTest, replies: &str) {
+    let mut router = router_of(cluster);
+    let differences =
+        holdfast_harness::sample_data::differences(replies, |command| ask_cluster(&mut router, command));
+    assert!(differences.is_empty(), "{differences:#?}\n{}", cluster.logs());
+}
+
+#[test]
+#[ignore = "takes long: .ci/long runs it"]
+fn clusters_of_older_versions_go_on_with_all_their_data() {
+    let _reserved = ports::reserve(&HOST.to_string());
+    for version in versions() {
+        let mut cluster = nodes_at_kept_addresses(&format!("cluster-{version}"));
+        let archive = folder().join(format!("{version}.tar.gz"));
+        run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(cluster.directory()));
+        let replies = kept_replies(&version, "cluster");
+        cluster.restart_all();
+        cluster.wait_until_whole();
+        assert_cluster_has(&cluster, &replies);
+        // All of it again, with what today's version has written.
+        let mut router = router_of(&cluster);
+        for number in 0..100 {
+            assert!(ask_cluster(&mut router, &format!("SET new:{number} {number}")).is_ok());
+        }
+        cluster.assert_equal_digests();
+        cluster.kill9_all();
+        cluster.restart_all();
+        cluster.wait_until_whole();
+        assert_cluster_has(&cluster, &replies);
+        let mut router = router_of(&cluster);
+        for number in 0..100 {
+            assert_eq!(ask_cluster(&mut router, &format!("GET new:{number}")).text(), number.to_string());
+        }
+        cluster.assert_equal_digests();
+        cluster.assert_no_errors_logged();
+    }
+}
+
+#[test]
+#[ignore = "takes long: .ci/long runs it"]
+fn nodes_without_a_cluster_go_on_with_the_data_of_older_versions() {
+    for version in versions() {
+        let directory = Path::new(SUITE.target).join(SUITE.name).join(format!("{ALONE}-{version}"));
+        if directory.exists() {
+            std::fs::remove_dir_all(&directory).expect("what an earlier run left can be removed");
+        }
+        std::fs::create_dir_all(&directory).expect("the directory can be made");
+        let archive = folder().join(format!("{version}.tar.gz"));
+        run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(&directory).arg(ALONE));
+        let mut node = Node::new(SUITE.binary, &directory.join(ALONE), OPTIONS);
+        let replies = kept_replies(&version, ALONE);
+        for _ in 0..2 {
+            node.start();
+            let mut client = node.client();
+            let differences = holdfast_harness::sample_data::differences(&replies, |command| {
+                ask_node(&mut client, command)
+            });
+            assert!(differences.is_empty(), "{differences:#?}\n{}", node.log());
+            assert!(node.terminate().success(), "{}", node.log());
+        }
+    }
+}
+
+/// The program that `HOLDFAST_OLD_BINARY` names, with its first arguments.
+fn older_program() -> Vec<String> {
+    let words = std::env::var("HOLDFAST_OLD_BINARY").ok().filter(|words| !words.trim().is_empty());
+    let Some(words) = words else {
+        println!("HOLDFAST_OLD_BINARY names no older program: today's is upgraded to itself");
+        return vec![SUITE.binary.to_owned(), "server".to_owned()];
+    };
+    // An older version does not end by itself when this process is killed.
+    let words = ["setpriv", "--pdeathsig", "KILL"].into_iter().chain(words.split_whitespace());
+    words.map(str::to_owned).collect()
+}
+
+/// Replaces the nodes of an older version one by one, while clients write. `leave` prepares a node to be
+/// stopped.
+fn upgrade_under_load(name: &str, leave: impl Fn(&ClusterUnderTest, usize)) {
+    let older = older_program();
+    let mut cluster = ClusterUnderTest::stopped_nodes(SUITE, name, NODES.into(), OPTIONS);
+    cluster.nodes.iter_mut().for_each(|node| node.set_program(&older));
+    cluster.restart_all();
+    cluster.form();
+    let mut router = router_of(&cluster);
+    holdfast_harness::sample_data::write_all(|command| ask_cluster(&mut router, command));
+    let replies = holdfast_harness::sample_data::read_all(|command| ask_cluster(&mut router, command));
+    let writers = BackgroundWriters::start(&cluster.ports(), 4, name);
+    for index in 0..cluster.nodes.len() {
+        writers.wait_for_more(200);
+        leave(&cluster, index);
+        cluster.stop(index);
+        cluster.nodes[index].set_program(&[SUITE.binary, "server"]);
+        cluster.restart(index);
+        cluster.wait_until_whole();
+        cluster.wait_replicas_caught_up();
+    }
+    writers.wait_for_more(200);
+    let mut written = writers.stop();
+    println!("{name}: {} writes, the longest pause was {:?}", written.count, written.longest_gap);
+    // A client that looks for a slot may ask a node that has just started and does not know the cluster's
+    // state yet.
+    written.errors.retain(|text, _| !text.contains("CLUSTERDOWN"));
+    assert!(written.errors.is_empty(), "{:?}\n{}", written.errors, cluster.logs());
+    assert_eq!(written.lost(&cluster.ports()), Vec::<String>::new());
+    assert_cluster_has(&cluster, &replies);
+    // Commands that older nodes do not know are refused until every node has said that it knows them.
+    wait_for("the newest rules", TIMEOUT, || {
+        let reply = ask_cluster(&mut router, "XADD after-the-upgrade * field value");
+        matches!(reply, Reply::Error(_)).then(|| reply.to_string())
+    });
+    cluster.assert_equal_digests();
+    cluster.kill9_all();
+    cluster.restart_all();
+    cluster.wait_until_whole();
+    assert_eq!(written.lost(&cluster.ports()), Vec::<String>::new());
+    assert_cluster_has(&cluster, &replies);
+}
+
+#[test]
+#[ignore = "takes long: .ci/long runs it"]
+fn an_upgrade_by_stopping_each_node_loses_nothing() {
+    upgrade_under_load("upgrade-by-stops", |_, _| {});
+}
+
+#[test]
+#[ignore = "takes long: .ci/long runs it"]
+fn an_upgrade_with_cluster_failover_loses_nothing() {
+    upgrade_under_load("upgrade-by-failovers", |cluster, index| {
+        if cluster.is_master(index) {
+            let replica = cluster.replica_of(index, index);
+            assert!(cluster.ask(replica, &["CLUSTER", "FAILOVER"]).is_ok());
+            cluster.wait_until_promoted(replica);
+        }
+    });
+}

@@ -1,0 +1,51 @@
+//! Places where a rule does not hold yet, each with the reason why it may stay. The tables only shrink: a
+//! test fails when one of their rows is no longer needed. After files were renamed, print the tables as they
+//! have to be, and take them over:
+//!
+//! ```text
+//! TIDY_PRINT=1 cargo test -p holdfast-tidy -- --nocapture
+//! ```
+//!
+//! Rows that are still needed keep their reasons. New ones have `?`, which fails until a reason stands there;
+//! the reasons of rows that are gone are printed below the table.
+
+use crate::findings::Exceptions;
+
+/// Imports against the layer order of a list of modules: the importing module, the imported one.
+#[rustfmt::skip]
+pub const LAYERS: &Exceptions = &[
+];
+
+/// Files that import each other in a circle: their folder, the files.
+#[rustfmt::skip]
+pub const CIRCLES: &Exceptions = &[];
+
+/// Code that reaches the system without the platform module: the file, what it uses.
+#[rustfmt::skip]
+pub const PLATFORM: &Exceptions = &[
+    ("replication/src/bus/driver/addresses.rs", "fastrand", "a pause or an order may differ; the simulation seeds fastrand"),
+    ("replication/net/src/links/outgoing.rs", "fastrand", "a pause or an order may differ; the simulation seeds fastrand"),
+    ("replication/raft/src/elections.rs", "fastrand", "a pause or an order may differ; the simulation seeds fastrand"),
+    ("replication/raft/src/proposals.rs", "fastrand", "a pause or an order may differ; the simulation seeds fastrand"),
+    ("replication/raft/src/runtime.rs", "rand", "gives openraft the random numbers of the simulation"),
+    ("replication/src/status/moves.rs", "fastrand", "a move's name; the simulation seeds fastrand"),
+    ("replication/src/stream/receiver/mod.rs", "fastrand", "a pause or an order may differ; the simulation seeds fastrand"),
+    ("server/src/admin/info.rs", "std::process", "INFO shows the process's number"),
+    ("server/src/logging/mod.rs", "std::fs", "the node's own log is no data"),
+    ("server/src/logging/lines.rs", "rustix", "asks whether standard output is the journal"),
+    ("server/src/node/mod.rs", "fastrand", "the run id that INFO shows"),
+    ("server/src/lifecycle/start.rs", "std::fs", "starts a real node; simulated ones start in `simulation`"),
+    ("server/src/lifecycle/start.rs", "std::process", "starts a real node; simulated ones start in `simulation`"),
+    ("server/src/lifecycle/start.rs", "std::thread", "starts a real node; simulated ones start in `simulation`"),
+    ("server/src/lifecycle/start.rs", "tokio::runtime::Builder", "starts a real node; simulated ones start in `simulation`"),
+    ("server/src/lifecycle/start.rs", "tokio::signal", "starts a real node; simulated ones start in `simulation`"),
+    ("server/src/lifecycle/start.rs", "tokio::spawn", "starts a real node; simulated ones start in `simulation`"),
+    ("server/src/lifecycle/systemd.rs", "sd_notify", "a simulated node has no systemd"),
+];
+
+/// Files that describe a format without being its home.
+#[rustfmt::skip]
+pub const FORMATS: &Exceptions = &[];
+
+/// Files with too many lines, and how many they may have.
+pub const LONG: &[(&str, usize)] = &[];

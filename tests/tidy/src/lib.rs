@@ -1,0 +1,133 @@
+//! Rules of the code's layout: who may import whom, where the system may be called, that formats and
+//! documents are true, that files can be read. The suite reads the sources and needs no other crate. As a
+//! package of its own it runs within seconds, without a build of holdfast:
+//!
+//! ```text
+//! cargo test -p holdfast-tidy
+//! ```
+//!
+//! `TIDY_PRINT=1` prints the tables of exceptions as they have to be (`tidy/src/exceptions.rs`);
+//! `TIDY_WRITE=1` writes the hashes of formats (`tidy/src/formats.rs`). Modules in layer order, lowest first.
+
+#![cfg(test)]
+
+/// Divides Rust source into tokens.
+mod tokens;
+/// The files of the repository.
+mod source;
+/// What checks find, compared with the tables of exceptions.
+mod findings;
+/// The tables of exceptions.
+mod exceptions;
+/// The modules of the crates, and where their paths lead.
+mod modules;
+/// The order of packages and modules.
+mod layers;
+/// Calls of the system outside of the platform modules.
+mod platform;
+/// Formats and their document.
+mod formats;
+/// Links and names of files in texts.
+mod documents;
+/// Heads, reasons, proofs and sizes.
+mod habits;
+
+use std::sync::LazyLock;
+
+use findings::{expect_none, judge};
+use layers::Package;
+use modules::Modules;
+use source::{Files, Source};
+
+static FILES: LazyLock<Files> = LazyLock::new(source::read);
+static SOURCES: LazyLock<Vec<Source>> = LazyLock::new(|| Source::all(&FILES));
+static MODULES: LazyLock<Modules> = LazyLock::new(|| {
+    Modules::read(&SOURCES, Package::all(&FILES).iter().flat_map(|package| package.roots(&FILES)))
+});
+
+#[test]
+fn packages_depend_only_on_packages_above_them_in_the_workspace() {
+    expect_none(&layers::packages_against_the_order(&Package::all(&FILES)));
+}
+
+#[test]
+fn modules_import_only_modules_above_them_in_their_list() {
+    judge(&layers::imports_against_the_order(&MODULES), "LAYERS", exceptions::LAYERS);
+}
+
+#[test]
+fn files_do_not_import_each_other_in_a_circle() {
+    judge(&layers::circles(&MODULES), "CIRCLES", exceptions::CIRCLES);
+}
+
+#[test]
+fn only_the_platform_modules_reach_the_system() {
+    let is_there = MODULES.all.iter().any(|module| module.name == "crate::platform");
+    assert!(is_there, "no crate has a module `platform`: tell tidy/platform.rs its new name");
+    judge(&platform::bypasses(&MODULES), "PLATFORM", exceptions::PLATFORM);
+}
+
+#[test]
+fn every_format_is_in_its_document_as_it_is_in_the_code() {
+    let (mut findings, document) = formats::check(&SOURCES, FILES[formats::DOCUMENT]);
+    if std::env::var_os("TIDY_WRITE").is_some() {
+        std::fs::write(source::root().join(formats::DOCUMENT), &document)
+            .expect("the document can be written");
+        findings = formats::check(&SOURCES, &document).0;
+    }
+    expect_none(&findings);
+}
+
+#[test]
+fn every_format_has_a_file_of_its_own() {
+    judge(&formats::formats_without_a_home(&SOURCES), "FORMATS", exceptions::FORMATS);
+}
+
+#[test]
+fn links_in_documents_lead_somewhere() {
+    expect_none(&documents::dead_links(&FILES));
+}
+
+#[test]
+fn files_that_texts_name_exist() {
+    expect_none(&documents::dead_paths(&FILES, &SOURCES));
+}
+
+#[test]
+fn no_text_refers_to_a_document_that_is_not_here() {
+    expect_none(&documents::unknown_documents(&FILES, &SOURCES));
+}
+
+#[test]
+fn every_remedy_names_its_test() {
+    expect_none(&documents::remedies_without_a_test(&FILES, &SOURCES));
+}
+
+#[test]
+fn every_file_says_what_it_is_for() {
+    expect_none(&habits::files_without_a_head(&SOURCES));
+}
+
+#[test]
+fn every_lint_that_is_switched_off_has_a_reason() {
+    expect_none(&habits::lints_without_a_reason(&SOURCES));
+}
+
+#[test]
+fn every_unsafe_block_says_why_it_is_sound() {
+    expect_none(&habits::unsafe_without_a_proof(&SOURCES));
+}
+
+#[test]
+fn comments_are_no_wider_than_the_code() {
+    expect_none(&habits::wide_comments(&SOURCES));
+}
+
+#[test]
+fn long_files_do_not_grow() {
+    if findings::is_printing() {
+        println!("{}", habits::printed(&FILES));
+    } else {
+        expect_none(&habits::long_files(&FILES, exceptions::LONG));
+    }
+}

@@ -1,0 +1,354 @@
+//! `holdfast import`: brings keys into a running cluster, in one of three ways.
+//!
+//! | source | how | where |
+//! |---|---|---|
+//! | a server, with `--follow` | as its replica, while its clients go on, until a switch | `follow.rs` |
+//! | files | as that server would load them | `files.rs` |
+//! | a server | key by key, each as it is when it is read, so no client should write meanwhile | `copy.rs` |
+//!
+//! The first two need an empty target, and close it to other writers until it is complete. The modules are
+//! listed in layer order, lowest first.
+
+/// Connections to the source and to the target.
+pub(crate) mod connections;
+/// Copies a key piece by piece, for servers that do not read each other's payloads.
+mod chunked_copy;
+/// Copies partitioned sorted sets from the backups of a cluster's shards.
+pub(crate) mod partitioned;
+/// Copies the keys of one database.
+mod copy;
+/// The servers at one side, and their slots.
+mod servers;
+/// Libraries of functions, and users.
+pub(crate) mod extras;
+/// The masters that are being filled.
+mod target;
+/// FORMAT: one lane's commands for each master, and its position.
+mod batches;
+/// Commands whose keys are at several masters.
+mod spread;
+/// Does what a file and commands say.
+mod replay;
+/// An import from files.
+mod files;
+/// A queue of bytes on disk.
+mod spool;
+/// The connection of a replica.
+mod psync;
+/// Follows one shard of the source.
+mod stream;
+/// The lanes of one copy.
+mod live;
+/// Compares source and target.
+mod compare;
+/// The Sentinels of a source, at the switch.
+mod sentinels;
+/// FORMAT: keeps clients from writing to the source.
+mod fence;
+/// The switch.
+mod switch;
+/// `--switch` and `--cancel`.
+mod control;
+/// `--follow`.
+mod follow;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::Args;
+
+use crate::login::Login;
+use crate::nodes::{NodeClient, masters, parse_address};
+use crate::print::{counted, print_line};
+use connections::{Source, Target, longest_argument};
+use copy::{Copier, Counts};
+use follow::Follow;
+use partitioned::{Outcome, copy_parts};
+use replay::Tally;
+use servers::Servers;
+use switch::Terms;
+
+/// Arguments of `holdfast import`.
+#[derive(Args)]
+pub struct ImportArguments {
+    /// The source: redis://[USER@]HOST:PORT (any node of a cluster will do), rediss://…,
+    /// sentinel://[USER@]HOST:PORT,…/NAME, HOST:PORT; or dump.rdb or appendonlydir, once for each shard
+    #[arg(long, value_name = "SOURCE", num_args = 1.., required_unless_present_any = ["switch", "cancel"])]
+    from: Vec<String>,
+    /// The target: any member of a replica set or of a cluster, or a lone node
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7000")]
+    to: String,
+    /// Copy the source's users, too
+    #[arg(long)]
+    with_users: bool,
+    /// With --follow and from files: leave out the keys of this module type, or this command; may have `*`
+    #[arg(long, value_name = "TYPE")]
+    without: Vec<String>,
+    /// Copy only keys that match this pattern, as SCAN's MATCH; not with --follow or from files
+    #[arg(long, default_value = "*", conflicts_with = "follow")]
+    pattern: String,
+    /// Replace keys that the target has already; without this option they stay as they are
+    #[arg(long, conflicts_with = "follow")]
+    replace: bool,
+    /// Copy into an empty target and follow the source's changes until the switch; run again, it goes on
+    #[arg(long, requires = "from", help_heading = LIVE)]
+    follow: bool,
+    /// Tell the running import to switch; with --follow: switch as soon as both sides are compared
+    #[arg(long, help_heading = LIVE)]
+    switch: bool,
+    /// End an import before its switch: the target is emptied, and both sides take writes
+    #[arg(long, conflicts_with_all = ["follow", "switch"], help_heading = LIVE)]
+    cancel: bool,
+    /// A shell command that sends the clients to the target; it runs when the target takes writes
+    #[arg(long, value_name = "CMD", help_heading = LIVE)]
+    on_switch: Option<String>,
+    /// A switch that would hold writes back for longer is undone; default: 1s
+    #[arg(long, value_name = "TIME", value_parser = parse_pause, help_heading = LIVE)]
+    max_pause: Option<Duration>,
+    /// After the switch from one server to a lone node or a replica set, make that server a replica of the
+    /// target
+    #[arg(long, help_heading = LIVE)]
+    keep_source: bool,
+    /// Where what the source sends waits for the target; default: the directory for temporary files
+    #[arg(long, value_name = "DIR", help_heading = LIVE)]
+    spool: Option<PathBuf>,
+    #[command(flatten)]
+    from_login: SourceLogin,
+    #[command(flatten)]
+    login: Login,
+}
+
+const LIVE: &str = "Moving in while the source serves";
+
+/// Reads `1.5`, `1.5s` or `500ms`.
+fn parse_pause(text: &str) -> Result<Duration, &'static str> {
+    let (number, unit) =
+        text.strip_suffix("ms").map_or((text.trim_end_matches('s'), 1.0), |number| (number, 0.001));
+    let seconds = number
+        .parse()
+        .ok()
+        .map(|number: f64| number * unit)
+        .filter(|seconds| (0.001..=3600.0).contains(seconds));
+    seconds.map(Duration::from_secs_f64).ok_or("give a time from 1ms to 3600s, such as 500ms or 2s")
+}
+
+/// As [`Login`], which is for the target.
+#[derive(Args, Clone)]
+#[command(next_help_heading = "Login at the source")]
+struct SourceLogin {
+    /// Name of the user at the source; --user and the other options of Login are for the target
+    #[arg(long, env = "HOLDFAST_FROM_USER")]
+    from_user: Option<String>,
+    /// Password of the source; better given in HOLDFAST_FROM_PASSWORD
+    #[arg(long, env = "HOLDFAST_FROM_PASSWORD", hide_env_values = true)]
+    from_password: Option<String>,
+    /// Password of the Sentinels; better given in HOLDFAST_SENTINEL_PASSWORD
+    #[arg(long, env = "HOLDFAST_SENTINEL_PASSWORD", hide_env_values = true)]
+    sentinel_password: Option<String>,
+    /// As --tls, for the source
+    #[arg(long)]
+    from_tls: bool,
+    /// As --cacert, for the source
+    #[arg(long, value_name = "FILE")]
+    from_cacert: Option<PathBuf>,
+    /// As --cert, for the source
+    #[arg(long, value_name = "FILE", requires = "from_key")]
+    from_cert: Option<PathBuf>,
+    /// As --key, for the source
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    from_key: Option<PathBuf>,
+}
+
+impl From<SourceLogin> for Login {
+    fn from(source: SourceLogin) -> Self {
+        Self {
+            user: source.from_user,
+            password: source.from_password,
+            tls: source.from_tls,
+            cacert: source.from_cacert,
+            cert: source.from_cert,
+            key: source.from_key,
+        }
+    }
+}
+
+/// Does what the arguments say, and prints how it has gone.
+///
+/// # Errors
+/// When anything was not copied, or the switch was not made. The text says what state both sides are in.
+pub fn import(arguments: &ImportArguments) -> Result<()> {
+    let ImportArguments { from, from_login, .. } = arguments;
+    let has_terms = arguments.max_pause.is_some()
+        || arguments.on_switch.is_some()
+        || arguments.keep_source
+        || arguments.spool.is_some();
+    ensure!(
+        arguments.follow || !has_terms,
+        "--max-pause, --on-switch, --keep-source and --spool belong to the import with --follow. Start it again with them; it goes on where it was"
+    );
+    let to = Servers::parse(&arguments.to, arguments.login.clone(), None)?;
+    let source =
+        |name: &str| Servers::parse(name, from_login.clone().into(), from_login.sentinel_password.as_deref());
+    if arguments.cancel {
+        return control::cancel(&target::Target::new(to)?, |noted| {
+            source(from.first().map_or(noted, String::as_str))
+        });
+    }
+    if arguments.switch && !arguments.follow {
+        return control::ask_for_switch(&target::Target::new(to)?);
+    }
+    let to_fill = |to| -> Result<_> {
+        let target = target::Target::new(to)?;
+        let masters =
+            target.layout.masters.iter().map(|address| parse_address(address)).collect::<Result<Vec<_>>>()?;
+        let longest = longest_argument(&masters, &target.servers.login);
+        Ok((target, Arc::new(Tally { without: arguments.without.clone(), longest, ..Tally::default() })))
+    };
+    let paths: Vec<&Path> = from.iter().map(Path::new).collect();
+    if paths.len() > 1 || paths[0].exists() || !from[0].contains(':') {
+        let is_plain =
+            !(arguments.follow || arguments.replace || arguments.with_users) && arguments.pattern == "*";
+        ensure!(
+            is_plain,
+            "--follow, --pattern, --replace and --with-users need one server as the source, such as redis://HOST:PORT"
+        );
+        let (target, tally) = to_fill(to)?;
+        return files::import(&paths, &target, &tally);
+    }
+    let source = source(&from[0])?;
+    if !arguments.follow {
+        return copy_keys(arguments, &source, &to);
+    }
+    let (target, tally) = to_fill(to)?;
+    let (max_pause, hook, keeps_source) = (
+        arguments.max_pause.unwrap_or(Duration::from_secs(1)),
+        arguments.on_switch.clone(),
+        arguments.keep_source,
+    );
+    let terms = Terms { max_pause, hook, keeps_source, counts_keys: arguments.without.is_empty() };
+    let spool = arguments.spool.clone().unwrap_or_else(std::env::temp_dir);
+    tempfile::tempfile_in(&spool)
+        .with_context(|| format!("cannot write to {}; --spool names another directory", spool.display()))?;
+    Follow {
+        source: Arc::new(source),
+        target,
+        tally,
+        spool,
+        terms,
+        with_users: arguments.with_users,
+        switches: arguments.switch,
+    }
+    .run()
+}
+
+/// Copies the keys of all databases one by one, and prints how many were copied and how many were not. Of
+/// partitioned sorted sets in a backup it copies the members that this backup has.
+///
+/// # Errors
+/// When source and target are the same, when one of them does not answer or refuses a command, when the
+/// target lacks a database that the source uses, and when there are keys that cannot be copied. Keys that
+/// were copied before the error stay in the target.
+fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &Servers) -> Result<()> {
+    let (from, to) = (&from_servers.first()?, &to_servers.first()?);
+    let (from_login, to_login) = (&from_servers.login, &to_servers.login);
+    let (sources, is_from_cluster) = masters(from, from_login)?;
+    let (targets, is_to_cluster) = masters(to, to_login)?;
+    let from_processes = processes(&sources, from_login)?;
+    let to_processes = processes(&targets, to_login)?;
+    ensure!(
+        from_processes.is_disjoint(&to_processes),
+        "{from} and {to} are the same node or cluster: nothing was changed"
+    );
+    let longest = longest_argument(&targets, to_login);
+    let (mut counts, mut parts) = (Counts::default(), Outcome::default());
+    let mut target = Target::new(to, to_login, targets);
+    let (mut libraries, mut problems) = (BTreeMap::new(), Vec::new());
+    for (host, port) in sources {
+        let mut node = NodeClient::connect(&host, port, from_login)?;
+        let changes_before = writes_of(&mut node);
+        match extras::libraries(&mut node) {
+            Ok(found) => libraries.extend(found.into_iter().filter(|_| arguments.pattern == "*")),
+            Err(error) => {
+                print_line(format!("warning: functions are not copied, if there are any: {error:#}"))
+            }
+        }
+        let mut source = Source::connect(&host, port, from_login, !is_from_cluster)?;
+        for database in source.databases()? {
+            let target = target.database(database)?;
+            source.select(database)?;
+            Copier::new(&mut source, target, arguments.replace, longest, &mut counts)
+                .copy_all(&arguments.pattern)?;
+        }
+        if !is_from_cluster && is_to_cluster {
+            parts = copy_parts(&mut source, &mut target, &arguments.pattern, arguments.replace)?;
+        }
+        if writes_of(&mut node) != changes_before {
+            print_line(format!(
+                "warning: {} has changed during the copy, which may lack that. Stop its writers first, or use --follow",
+                node.address
+            ));
+        }
+    }
+    for (host, port) in target.masters.iter().filter(|_| !libraries.is_empty()) {
+        let loaded = extras::load_libraries(
+            &mut NodeClient::connect(host, *port, to_login)?,
+            &libraries,
+            arguments.replace,
+        );
+        problems.extend(loaded.err().map(|error| format!("functions were not copied: {error:#}")));
+    }
+    if arguments.with_users {
+        print_line(extras::copy_users(&mut from_servers.connect(from)?, to_servers)?);
+    }
+    print_line(format!("{} copied from {from} to {to}", counted(counts.copied, "key")));
+    if counts.kept > 0 {
+        print_line(format!(
+            "{} keys were there already and were not changed (--replace overwrites them)",
+            counts.kept
+        ));
+    }
+    parts.lines.iter().for_each(print_line);
+    if parts.without_key > 0 {
+        let text = format!(
+            "{} members of partitioned sorted sets were not copied, because {to} does not have the keys of these sets: import the backup of the \
+             shard that has their keys, then this one again. Where {to} has other values under these names, they stay, unless --replace is given",
+            parts.without_key
+        );
+        // With a pattern, they may be members of sets that the operator has left out on purpose.
+        if arguments.pattern == "*" { problems.push(text) } else { print_line(text) }
+    }
+    if !counts.refused.is_empty() {
+        let kinds: Vec<String> = counts
+            .refused
+            .iter()
+            .map(|(kind, refused)| {
+                format!("{} of type {kind} (such as {:?}: {})", refused.count, refused.name, refused.reason)
+            })
+            .collect();
+        problems.push(format!(
+            "some keys were not copied, because one of the servers refused it: {}",
+            kinds.join(", ")
+        ));
+    }
+    match problems.is_empty() {
+        true => Ok(()),
+        false => bail!("{}", problems.join("; ")),
+    }
+}
+
+/// A number that changes when the server is written to, if it tells one.
+fn writes_of(node: &mut NodeClient) -> Option<String> {
+    node.fields(&["INFO", "persistence"]).ok()?.remove("rdb_changes_since_last_save")
+}
+
+/// The `run_id` of each node's process. They tell whether two addresses are the same node.
+fn processes(nodes: &[(String, u16)], login: &Login) -> Result<BTreeSet<String>> {
+    let id = |(host, port): &(String, u16)| {
+        let info = NodeClient::connect(host, *port, login)?.fields(&["INFO", "server"])?;
+        info.get("run_id").cloned().with_context(|| format!("{host}:{port} reports no run_id"))
+    };
+    nodes.iter().map(id).collect()
+}

@@ -1,0 +1,198 @@
+//! Follows one shard of the source with two threads. One receives, and connects again when the link breaks or
+//! the shard has another master. The other applies what was received to the target.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Error, Result, bail};
+use holdfast_storage::platform::clock::wall_clock_ms;
+use holdfast_storage::rdb::file::FileReader;
+use parking_lot::Mutex;
+
+use super::batches::Position;
+use super::psync::{Answer, Link, Refused};
+use super::replay::Replay;
+use super::spool::Spool;
+use super::target::StartOver;
+use crate::login::Login;
+
+/// Time between two acknowledgements to the source, and two attempts to reach it.
+const PAUSE: Duration = Duration::from_millis(200);
+/// A master of the target that gets no commands is told the position this often, so that the next process
+/// need not go far back.
+const TELL_ALL: Duration = Duration::from_millis(100);
+
+/// How far a lane has come.
+#[derive(Clone, Default, Debug)]
+pub(super) struct Status {
+    /// The master that it is to follow.
+    pub address: String,
+    /// The stream's id; empty before the master has named it.
+    pub id: String,
+    /// The offset up to which the stream was received, and that up to which the target has applied it.
+    pub received: u64,
+    /// `None` until the target has the file.
+    pub applied: Option<u64>,
+    /// When bytes of the stream came last.
+    pub heard: Option<Instant>,
+    /// Why it receives nothing now.
+    pub trouble: Option<String>,
+    /// The offset after the file.
+    start: u64,
+}
+
+/// One lane. Its threads end soon after [`Lane::stop`].
+pub(super) struct Lane {
+    pub status: Mutex<Status>,
+    /// Why it has ended.
+    pub failure: Mutex<Option<Error>>,
+    /// See [`Replay::arrivals`].
+    arrivals: Mutex<Vec<(u64, u64)>>,
+    is_stopped: AtomicBool,
+    file: Spool,
+    stream: Spool,
+}
+
+impl Lane {
+    /// Starts the threads. The lane goes on at the position of the replay's batches, if they have one.
+    pub fn start(address: &str, login: &Login, spool: &Path, replay: Replay) -> Arc<Self> {
+        let mut status =
+            Status { address: address.to_owned(), trouble: Some("connecting".into()), ..Status::default() };
+        if let Some(Position { id, offset, .. }) = replay.batches.position.clone() {
+            (status.id, status.received, status.applied) = (id, offset, Some(offset));
+        }
+        let (file, stream) = (Spool::new(spool), Spool::new(spool));
+        let lane = Arc::new(Self {
+            status: Mutex::new(status),
+            failure: Mutex::default(),
+            arrivals: Mutex::default(),
+            is_stopped: AtomicBool::new(false),
+            file,
+            stream,
+        });
+        let (receiving, applying, login) = (lane.clone(), lane.clone(), login.clone());
+        std::thread::spawn(move || receiving.end(receiving.receive(&login)));
+        std::thread::spawn(move || applying.end(applying.apply(replay)));
+        lane
+    }
+
+    pub fn stop(&self) {
+        self.is_stopped.store(true, Relaxed);
+        self.file.close();
+        self.stream.close();
+    }
+
+    /// The first failure counts; the other thread's follows from it.
+    fn end(&self, result: Result<()>) {
+        if let Err(error) = result {
+            self.failure.lock().get_or_insert(error);
+        }
+        self.stop();
+    }
+
+    fn receive(&self, login: &Login) -> Result<()> {
+        while !self.is_stopped.load(Relaxed) {
+            let address = self.status.lock().address.clone();
+            match self.receive_from(&address, login) {
+                Ok(trouble) => self.status.lock().trouble = Some(format!("{address}: {trouble:#}")),
+                Err(error) => return Err(error),
+            }
+            std::thread::sleep(PAUSE);
+        }
+        Ok(())
+    }
+
+    /// Returns why the connection has ended, if another one may succeed.
+    fn receive_from(&self, address: &str, login: &Login) -> Result<Error> {
+        let is_wanted = || !self.is_stopped.load(Relaxed) && self.status.lock().address == address;
+        let Status { id, received, .. } = self.status.lock().clone();
+        let (mut link, answer) =
+            match Link::open(address, login, (!id.is_empty()).then_some((&id, received)), &is_wanted) {
+                Ok(opened) => opened,
+                Err(error) if error.is::<Refused>() => return Err(error),
+                Err(error) => return Ok(error),
+            };
+        match answer {
+            Answer::File(..) if !id.is_empty() => bail!(StartOver(format!(
+                "{address} cannot continue its stream at offset {received}: it has lost writes, or its repl-backlog-size is too small"
+            ))),
+            Answer::File(id, start) => {
+                let status =
+                    Status { address: address.to_owned(), id, received: start, start, ..Status::default() };
+                *self.status.lock() = status;
+                let mut written = Ok(());
+                let read = link.read_file(|bytes| {
+                    written = self.file.push(bytes);
+                    written.as_ref().ok().copied().context("the spool has failed")
+                });
+                written?;
+                read.map_err(|error| StartOver(format!("{address} has broken its file off: {error:#}")))?;
+                self.file.close();
+            }
+            Answer::Continue(new_id) => {
+                let mut status = self.status.lock();
+                (status.id, status.trouble) = (new_id.unwrap_or(id), None);
+            }
+        }
+        let (mut acknowledged, mut arrived_ms) = (None::<Instant>, 0);
+        loop {
+            // Only what the target has is acknowledged, because the source's WAIT counts this connection.
+            if acknowledged.is_none_or(|then| then.elapsed() >= PAUSE) {
+                let applied = self.status.lock().applied.unwrap_or(0).to_string();
+                if let Err(error) = link.send(&["REPLCONF", "ACK", &applied]) {
+                    return Ok(error.into());
+                }
+                acknowledged = Some(Instant::now());
+            }
+            match link.read_stream() {
+                Ok(bytes) if bytes.len() == 0 => {}
+                Ok(bytes) => {
+                    let now_ms = wall_clock_ms();
+                    if now_ms.abs_diff(arrived_ms) >= 100 {
+                        arrived_ms = now_ms;
+                        let received = self.status.lock().received;
+                        self.arrivals.lock().push((received, now_ms));
+                    }
+                    self.stream.push(bytes.as_slice())?;
+                    let mut status = self.status.lock();
+                    (status.received, status.heard) =
+                        (status.received + bytes.len() as u64, Some(Instant::now()));
+                }
+                Err(error) => return Ok(error),
+            }
+        }
+    }
+
+    fn apply(&self, mut replay: Replay) -> Result<()> {
+        let is_wanted = || !self.is_stopped.load(Relaxed);
+        if replay.batches.position.is_none() {
+            let loaded = FileReader::new(&self.file)
+                .map_err(Error::from)
+                .and_then(|mut file| replay.load(&mut file, is_wanted));
+            let database = loaded.with_context(|| format!("the copy of {}", self.status.lock().address))?;
+            let Status { id, start, .. } = self.status.lock().clone();
+            replay.batches.position = Some(Position { id, offset: start, step: 0, database });
+        }
+        replay.batches.database = replay.batches.position.as_ref().map_or(0, |position| position.database);
+        let (mut bytes, mut told, mut patience) = (vec![0; 256 << 10], None::<Instant>, Duration::ZERO);
+        while is_wanted() {
+            let length = self.stream.take(&mut bytes, patience)?.unwrap_or(0);
+            let position = replay.batches.position.as_mut().expect("it is within the stream");
+            // What was received is a part of the stream that has this id, even if it had another one then.
+            position.id.clone_from(&self.status.lock().id);
+            replay.arrivals.extend(self.arrivals.lock().drain(..));
+            replay.take(&bytes[..length])?;
+            let tells_all = told.is_none_or(|then| then.elapsed() >= TELL_ALL);
+            if tells_all || length < bytes.len() {
+                replay.batches.settle_all(tells_all)?;
+                self.status.lock().applied = replay.batches.position.as_ref().map(|position| position.offset);
+                told = if tells_all { Some(Instant::now()) } else { told };
+            }
+            patience = TELL_ALL;
+        }
+        Ok(())
+    }
+}

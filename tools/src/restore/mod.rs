@@ -1,0 +1,221 @@
+//! `holdfast restore`: brings back keys as they were at a past moment. The slots of that moment are made in
+//! this program's memory, in rounds if they do not fit. The modules are listed in layer order, lowest first.
+
+/// Which moment is meant, and why it cannot be had.
+mod moment;
+/// Which keys are wanted, and how they are read.
+mod reading;
+/// Puts keys into a running cluster.
+mod into_cluster;
+/// Puts keys into a new data directory.
+mod into_directory;
+/// What `--verify` checks besides the moment.
+mod every_object;
+/// The users and the configuration of a moment.
+mod setup;
+/// Finds the keys that an accident has removed.
+mod removed;
+/// `holdfast undo`.
+mod undo;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::{ArgGroup, Args};
+use holdfast_archive::catalog::Catalog;
+use holdfast_archive::restore::{Rehearsal, bytes_to_read, rounds};
+use holdfast_ids::SlotId;
+use holdfast_server::platform::time::utc;
+use holdfast_storage::platform::clock::wall_clock_ms;
+
+use crate::archives::{ArchiveOptions, short};
+use crate::print::{counted, grouped, print_line};
+use crate::progress::new_bar;
+use reading::{Memory, Reading, Source as _, Wanted};
+use setup::{Setups, Users};
+pub use undo::{UndoArguments, undo};
+
+/// Arguments of `holdfast restore`.
+#[derive(Args)]
+#[command(group = ArgGroup::new("target").args(["into", "dir", "verify", "show_config"]).required(true))]
+pub struct RestoreArguments {
+    /// The moment: '2026-12-23 14:02:59' (UTC, or with +01:00), -10m for ten minutes ago, or the name of a
+    /// mark or a backup. Default: the newest that there is
+    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
+    until: Option<String>,
+    /// Copy the keys into this running cluster or lone node. Keys that exist there stay as they are
+    #[arg(long, value_name = "HOST:PORT")]
+    into: Option<String>,
+    /// Make a data directory with all slots, for `holdfast server --dir DIR`
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Rehearse: restore everything, compare it with newer images, keep nothing. Exits with 1 on a difference
+    #[arg(long, conflicts_with_all = ["pattern", "only"])]
+    verify: bool,
+    /// Print the masters' configuration without its secrets, and the names of the users
+    #[arg(long)]
+    show_config: bool,
+    /// Bring back missing users, and no keys; --only and --pattern choose them. A restore of all keys into
+    /// another cluster brings them anyway
+    #[arg(long, conflicts_with_all = ["dir", "verify", "show_config", "database", "list_kept", "raise_tokens"])]
+    users: bool,
+    /// Only keys that match this pattern, as SCAN's MATCH
+    #[arg(long)]
+    pattern: Option<String>,
+    /// Only this key; may be repeated. '"a\xff"' is read as screens print it
+    #[arg(long, value_name = "KEY", conflicts_with = "pattern")]
+    only: Vec<OsString>,
+    /// Only keys of this database; may be repeated
+    #[arg(long, value_name = "NUMBER", conflicts_with = "verify")]
+    database: Vec<u8>,
+    /// Write the names of all keys that exist now and stay to this file, one in a line
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["dir", "verify", "replace"])]
+    list_kept: Option<PathBuf>,
+    /// Give keys that exist now their old values, too. Keys that did not exist then are never deleted
+    #[arg(long, conflicts_with_all = ["dir", "verify"])]
+    replace: bool,
+    /// Say what would come back, and change nothing
+    #[arg(long, conflicts_with_all = ["dir", "verify"])]
+    dry_run: bool,
+    /// For a new cluster whose clients use HF.LOCK: its fencing tokens begin above those of the old one
+    #[arg(long, conflicts_with_all = ["verify", "dry_run", "pattern", "only"])]
+    raise_tokens: bool,
+    #[command(flatten)]
+    memory: Memory,
+    #[command(flatten)]
+    from: ArchiveOptions,
+}
+
+/// Does what the arguments say, and prints how it has gone.
+///
+/// # Errors
+/// When the archive does not have the moment or is damaged, or the target refuses keys.
+pub fn restore(arguments: &RestoreArguments) -> Result<()> {
+    let began = Instant::now();
+    if let Some(directory) = &arguments.dir {
+        into_directory::check(directory)?;
+    }
+    let (archive, login) = (arguments.from.open(arguments.into.as_deref())?, &arguments.from.login);
+    let target = arguments.into.as_ref().and_then(|address| into_cluster::cluster_at(address, login));
+    let own = match &arguments.from.node {
+        Some(address) => into_cluster::cluster_at(address, login),
+        // The cluster of --into may be a new one that replaces the one that is meant.
+        None if arguments.into.is_some() && arguments.until.is_none() && archive.catalogs.len() > 1 => None,
+        None if arguments.into.is_some() => target,
+        None => archive.running.filter(|_| arguments.verify || arguments.from.archive.is_none()),
+    };
+    let catalog = archive.meant(own)?;
+    let is_named = arguments.from.cluster.is_some() || own == Some(catalog.cluster);
+    // A target without an archive has no history of its own that could have been meant instead.
+    let is_harmless =
+        || arguments.into.as_ref().is_some_and(|into| into_cluster::has_no_archive(into, login));
+    ensure!(
+        is_named || !arguments.replace || arguments.users || target == Some(catalog.cluster) || is_harmless(),
+        "these are the data of the cluster {0}, and the target does not say that it is of that cluster. To replace its keys all the same, add --cluster {0}",
+        catalog.cluster
+    );
+    let chosen = moment::choose(&archive, catalog, arguments.until.as_deref())?;
+    chosen.lines.iter().for_each(print_line);
+    let setups = Setups::read(&*catalog.objects, &chosen.cuts, arguments.until.is_none());
+    if arguments.show_config {
+        return setups.show();
+    }
+    let reading = Reading {
+        objects: chosen.catalog.objects.clone(),
+        cuts: chosen.cuts,
+        wanted: Wanted::new(arguments.pattern.as_deref(), &arguments.only),
+        databases: arguments.database.clone(),
+        database_count: setups.latest().ok().map(|setup| setup.databases),
+        memory_bytes: arguments.memory.bytes(),
+    };
+    let users = Users { wanted: &reading.wanted, replaces: arguments.replace, is_dry: arguments.dry_run };
+    match (&arguments.into, &arguments.dir) {
+        (Some(address), _) if arguments.users => users.restore(setups.latest()?, address, login)?,
+        (Some(address), _) => {
+            let terms = into_cluster::Terms {
+                replaces: arguments.replace,
+                is_dry: arguments.dry_run,
+                raises_tokens: arguments.raise_tokens,
+            };
+            into_cluster::restore(&reading, address, login, terms, arguments.list_kept.as_deref())?;
+            // In its own cluster a user that is missing was deleted on purpose.
+            if reading.is_all() && target != Some(catalog.cluster) {
+                let users = Users { replaces: false, ..users };
+                let restored = setups.latest().and_then(|setup| users.restore(setup, address, login));
+                restored.context("the keys are done, but the users are not; --users tries only them")?;
+                print_line("The configuration is not restored; --show-config prints it");
+            }
+        }
+        (None, Some(directory)) => {
+            let setup = setups.latest().ok().filter(|_| reading.is_all());
+            into_directory::restore(&reading, directory, arguments.raise_tokens, setup)?;
+            if reading.is_all() {
+                setups.latest().context("the directory has the keys, but no users")?;
+            }
+        }
+        (None, None) => {
+            setups.check()?;
+            verify(&reading, chosen.catalog)?;
+            match arguments.until {
+                Some(_) => print_line("Other moments were left out: without --until all are checked"),
+                None => every_object::verify(chosen.catalog)?,
+            }
+            if arguments.until.is_none() && chosen.catalog.is_continuous() {
+                check_age(&reading, chosen.catalog)?;
+            }
+        }
+    }
+    print_line(format!("It took {:.1} s", began.elapsed().as_secs_f64()));
+    Ok(())
+}
+
+/// An archive that no node writes to any more is sound, but a rehearsal must not pass with it.
+fn check_age(reading: &Reading, catalog: &Catalog) -> Result<()> {
+    const AGE_MS_MAX: u64 = 3_600_000;
+    let shards = catalog.shards();
+    for cut in reading.cuts.iter().filter(|cut| shards[&cut.stretch.shard].is_none()) {
+        let (shard, end) = (short(cut.stretch.shard), utc(cut.at_ms));
+        let is_recent = wall_clock_ms().saturating_sub(cut.at_ms) < AGE_MS_MAX;
+        ensure!(
+            is_recent,
+            "the archive of the shard {shard} ends at {end}, more than an hour ago: ask holdfast status why"
+        );
+    }
+    Ok(())
+}
+
+fn verify(reading: &Reading, catalog: &Catalog) -> Result<()> {
+    let (mut keys, mut compared) = (0, 0);
+    reading.for_each_key(&mut |key| {
+        keys += u64::from(key.database.is_selectable());
+        Ok(())
+    })?;
+    let all: Vec<SlotId> = SlotId::all().collect();
+    for stretch in
+        catalog.stretches.iter().filter(|stretch| reading.cuts.iter().any(|cut| cut.stretch == stretch.id))
+    {
+        let Some(rehearsal) = Rehearsal::of(catalog, stretch)? else { continue };
+        let cuts = std::slice::from_ref(&rehearsal.cut);
+        let rounds = rounds(cuts, &all, reading.memory_bytes);
+        let bar = new_bar(rounds.iter().map(|slots| bytes_to_read(cuts, slots)).sum());
+        for slots in rounds {
+            compared += rehearsal.compare(&reading.objects, &slots, &mut |bytes| bar.inc(bytes))?;
+        }
+        bar.finish_and_clear();
+    }
+    ensure!(!reading.cuts.is_empty(), "no shard is left to restore");
+    let images = match compared {
+        0 => "there are no newer images to compare with yet".to_owned(),
+        _ => format!(
+            "{} slots that were made from older images and log are equal to their newest images",
+            grouped(compared)
+        ),
+    };
+    print_line(format!(
+        "{} restored, and every checksum of this moment is right; {images}",
+        counted(keys, "key")
+    ));
+    Ok(())
+}
